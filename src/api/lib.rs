@@ -44,6 +44,7 @@ mod snapshot_stream;
 mod stream_limit;
 mod successor_wait;
 mod trace_notes;
+mod trends;
 mod views;
 mod what_if;
 mod write;

@@ -1,4 +1,4 @@
-//! ViewService: the whole view, a stream of its changes, forecasts and recorded views.
+//! ViewService: the whole view, a stream of its changes, forecasts, graphs and recorded views.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,14 +10,15 @@ use quorate_proto::error::ApiError;
 use quorate_proto::view_service_server::ViewService;
 use quorate_proto::{
     CallResult, ForecastLossRequest, ForecastLossResponse, GetOutlookRequest, GetOutlookResponse,
-    GetPastRequest, GetPastResponse, GetTroubleRecordRequest, GetTroubleRecordResponse, GetViewRequest,
-    HistoryPart, ReadHistoryRequest, View, ViewChange, ViewItem, ViewSelection, ViewTable, WatchViewRequest,
+    GetPastRequest, GetPastResponse, GetTrendsRequest, GetTrendsResponse, GetTroubleRecordRequest,
+    GetTroubleRecordResponse, GetViewRequest, HistoryPart, ReadHistoryRequest, View, ViewChange, ViewItem,
+    ViewSelection, ViewTable, WatchViewRequest,
 };
 use quorate_view::delta::{ViewItems, diff_views_for_client};
 use quorate_view::{ClusterView, JsonAnswer};
 use tonic::{Request, Response, Status};
 
-use super::{history, read, what_if};
+use super::{history, read, trends, what_if};
 use crate::client_levels::ClientLevels;
 use crate::ports::NodeApi;
 use crate::selection::keep_tables;
@@ -45,6 +46,13 @@ impl ViewService for ViewsApi {
         let outlook =
             self.0.build_outlook(what_if::parse_query(request.get_ref())?).await.map_err(ApiError::from)?;
         Ok(Response::new(GetOutlookResponse { json: outlook.to_json(level).into() }))
+    }
+
+    async fn get_trends(&self, request: Request<GetTrendsRequest>) -> CallResult<GetTrendsResponse> {
+        let query = trends::parse_query(request.get_ref())?;
+        let found = self.0.read_trends(query).await.map_err(ApiError::from)?;
+        // Encoding plain data cannot fail.
+        Ok(Response::new(GetTrendsResponse { json: serde_json::to_vec(&found).unwrap_or_default().into() }))
     }
 
     async fn forecast_loss(&self, request: Request<ForecastLossRequest>) -> CallResult<ForecastLossResponse> {

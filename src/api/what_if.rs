@@ -24,7 +24,10 @@ pub(super) fn check_length<'a, T>(items: &'a [T], what: &str) -> Result<&'a [T],
     Ok(items)
 }
 
-fn parse_names<T: FromStr<Err: Into<ApiError>>>(names: &[String], what: &str) -> Result<Vec<T>, ApiError> {
+pub(super) fn parse_names<T: FromStr<Err: Into<ApiError>>>(
+    names: &[String],
+    what: &str,
+) -> Result<Vec<T>, ApiError> {
     check_length(names, what)?.iter().map(|name| name.parse().map_err(Into::into)).collect()
 }
 

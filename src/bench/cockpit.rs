@@ -12,12 +12,13 @@ use clap::Args;
 use crossterm::event::KeyCode;
 use quorate_detect::detect;
 use quorate_host::progress::print_progress;
-use quorate_model::units::{BootMs, Millis};
+use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_paint::terminal::Painter;
 use quorate_paint::theme::TerminalEnv;
 use quorate_plan::Planner;
+use quorate_trends::{HostPoint, ServicePoint, TrendQuery, Trends};
 use quorate_tui::{App, CockpitRequest, CockpitSettings, Msg, paint_app, update};
-use quorate_view::{ClusterHistory, SAMPLE_INTERVAL, ViewBuilder};
+use quorate_view::{ClusterHistory, MorningFacts, SAMPLE_INTERVAL, ViewBuilder};
 use serde::Serialize;
 
 use super::cockpit_terminal::{SCREEN_SIZE, TerminalFigures, measure_terminals};
@@ -161,7 +162,19 @@ fn measure_frames(mut cluster: ModelCluster) -> anyhow::Result<(Vec<FrameFigures
                     let mut outlook = history.look_back(&query);
                     outlook.losses =
                         cluster.state.nodes.keys().cloned().zip(some.iter().cloned().cycle()).collect();
+                    outlook.morning = MorningFacts::gather(
+                        &cluster.state,
+                        &cluster.observed,
+                        &query.services,
+                        &query.nodes,
+                        view.at,
+                    );
                     update(&mut app, Msg::Outlook(Ok(Arc::new(outlook))));
+                } else if let CockpitRequest::Trends { id, query } = request {
+                    update(
+                        &mut app,
+                        Msg::Trends { id, outcome: Ok(Arc::new(make_up_trends(query, view.at))) },
+                    );
                 }
             }
             time_work(&mut frames, || {
@@ -172,4 +185,37 @@ fn measure_frames(mut cluster: ModelCluster) -> anyhow::Result<(Vec<FrameFigures
         figures.push(FrameFigures { screen, frame_ms: percentiles(frames), view_ms: percentiles(views) });
     }
     Ok((figures, percentiles(forecasts)[0]))
+}
+
+/// Fills every point, so that the frames include the cost of full graphs.
+fn make_up_trends(query: TrendQuery, now: WallMs) -> Trends {
+    let length = query.span.length().0;
+    let step_ms = length.checked_div(u64::from(query.points)).unwrap_or(0).max(query.span.step().0);
+    let levels = || (0..length / step_ms).map(|index| (index * 7 % 100) as u8);
+    let service = Vec::from_iter(levels().map(u32::from).map(|level| {
+        let requests = u64::from(level) * 100;
+        Some(ServicePoint {
+            seconds: 60,
+            requests,
+            errors: requests / 1_000,
+            p95_ms: Some(level),
+            cpu: level,
+            memory: level,
+        })
+    }));
+    let host = Vec::from_iter(levels().map(|level| {
+        Some(HostPoint {
+            cpu_percent: level,
+            memory_percent: level,
+            disk_used_mib: 500,
+            disk_size_mib: 1_000,
+        })
+    }));
+    Trends {
+        from: WallMs(now.0.saturating_sub(length)),
+        step_ms,
+        subjects: query.subjects.into_iter().map(|subject| (subject.name, service.clone())).collect(),
+        nodes: query.nodes.into_iter().map(|node| (node, host.clone())).collect(),
+        marks: Vec::new(),
+    }
 }

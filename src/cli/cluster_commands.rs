@@ -105,7 +105,7 @@ pub enum ClusterCommand {
     WhatIf(what_if::WhatIfArgs),
     /// List past incidents with their cause and downtime, or print the report of one
     Incidents(incidents::IncidentsArgs),
-    /// Show the time range of the recorded history, or what changed between two times
+    /// Show recorded history: its time range, what changed, or requests and loads
     History(past::HistoryArgs),
     /// Save the nodes' recorded history to a file, for replay on any machine
     Bundle(bundle::BundleArgs),

@@ -28,6 +28,7 @@ pub mod explain;
 mod fence;
 pub mod fetch;
 mod front_wait;
+mod graphs;
 mod groups;
 pub mod host_labels;
 pub mod import;

@@ -13,6 +13,7 @@ use crate::args::GlobalArgs;
 use crate::client::ApiClient;
 use crate::discovery::resolve_access;
 use crate::fetch::PastSource;
+use crate::graphs::{GraphsArgs, show_graphs};
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::table::{TextTable, format_time};
 use crate::{block_on, show};
@@ -23,6 +24,7 @@ use crate::{block_on, show};
   quorate history                    show the time range of this node's history
   quorate history diff 02:10 02:15   show what changed between these times
   quorate history diff -1h           show what changed in the last hour
+  quorate history graphs shop n2     show a day of requests, errors and loads
   quorate why db --at 02:12 --seen-by n3")]
 pub struct HistoryArgs {
     #[command(subcommand)]
@@ -40,6 +42,8 @@ enum HistoryCommand {
         #[arg(allow_hyphen_values = true, default_value = "now")]
         until: String,
     },
+    /// Show the requests, errors, response times and loads of up to a week
+    Graphs(GraphsArgs),
 }
 
 /// Opens the cockpit at the recorded view that the options select.
@@ -58,6 +62,9 @@ pub fn open_cockpit(global: &GlobalArgs, is_read_only: bool) -> Result<(), ApiEr
 }
 
 pub(super) async fn show_history(client: &mut ApiClient, args: &HistoryArgs) -> Result<(), ApiError> {
+    if let Some(HistoryCommand::Graphs(graphs)) = &args.command {
+        return show_graphs(client, graphs).await;
+    }
     let output = client.output;
     let mut source = PastSource::open(client).await?;
     let Some(HistoryCommand::Diff { from, until }) = &args.command else {

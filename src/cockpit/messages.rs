@@ -1,8 +1,10 @@
 //! Converts between the API's messages and the types of the view, for every client of a cluster.
 
 use quorate_model::units::WallMs;
-use quorate_proto::{ChooseDataRequest, GetPastRequest, ViewChange};
+use quorate_proto::error::ApiError;
+use quorate_proto::{ChooseDataRequest, GetPastRequest, GetTrendsRequest, ViewChange};
 use quorate_state::command::DataChange;
+use quorate_trends::{TrendQuery, TrendSpan, Trends};
 use quorate_view::delta::{ItemError, ViewAssembler};
 use quorate_view::{ClusterView, HistoryStep};
 
@@ -10,6 +12,35 @@ use quorate_view::{ClusterView, HistoryStep};
 pub fn past_request(at: WallMs, step: HistoryStep) -> GetPastRequest {
     let step = i32::from(step == HistoryStep::Forward) - i32::from(step == HistoryStep::Back);
     GetPastRequest { at_ms: at.0, step }
+}
+
+pub fn trends_request(query: &TrendQuery) -> GetTrendsRequest {
+    let sums = query.subjects.iter().map(|subject| {
+        let services = Vec::from_iter(subject.services.iter().map(ToString::to_string));
+        format!("{}={}", subject.name, services.join(","))
+    });
+    let span = match query.span {
+        TrendSpan::Hour => "1h",
+        TrendSpan::Day => "24h",
+        TrendSpan::Week => "7d",
+    };
+    GetTrendsRequest {
+        span: span.to_owned(),
+        until_ms: query.until.map_or(0, |until| until.0),
+        points: query.points,
+        services: Vec::new(),
+        sums: sums.collect(),
+        nodes: query.nodes.iter().map(ToString::to_string).collect(),
+    }
+}
+
+pub fn parse_trends(json: &[u8]) -> Result<Trends, ApiError> {
+    serde_json::from_slice(json).map_err(|error| {
+        ApiError::failed(
+            format!("the node's graphs cannot be read: {error}"),
+            "use the same release here and there",
+        )
+    })
 }
 
 /// Applies one message of a watch. Returns the view once it is complete.

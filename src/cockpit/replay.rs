@@ -25,6 +25,12 @@ pub fn replay_bundle(bundle: &Bundle, past: PastView) -> Result<(), ApiError> {
                         bundle.find_view(Some(&node), at, step).map_err(|error| format!("{error:#}")),
                     ));
                 }
+                CockpitRequest::Trends { id, .. } => {
+                    feed.send(Msg::Trends {
+                        id,
+                        outcome: Err("a bundle records no requests or loads".to_owned()),
+                    });
+                }
                 CockpitRequest::Copy(text) => desktop::copy_through_tmux(text, feed.clone()),
                 _ => {}
             }

@@ -13,6 +13,7 @@ use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_proto::view_service_client::ViewServiceClient;
 use quorate_proto::{DeployServiceRequest, FenceNodeRequest, RequestId, TestFenceRequest, WriteOptions};
 use quorate_state::command::Command;
+use quorate_trends::{TrendQuery, Trends};
 use quorate_tui::{CockpitRequest, Feed, FenceForecast, LogRequest, Msg, Place, PlanPreview};
 use quorate_view::incidents::IncidentList;
 use quorate_view::{JsonAnswer, Outlook, OutlookQuery, PastView};
@@ -110,6 +111,12 @@ impl RequestSender {
             CockpitRequest::Outlook(query) => {
                 self.reads.spawn(async move {
                     feed.send(Msg::Outlook(fetch_outlook(&attached, &query).await));
+                });
+            }
+            CockpitRequest::Trends { id, query } => {
+                self.reads.spawn(async move {
+                    let outcome = fetch_trends(&attached, &query).await.map_err(|error| error.to_string());
+                    feed.send(Msg::Trends { id, outcome });
                 });
             }
             CockpitRequest::Past { node, at, step } => {
@@ -320,6 +327,15 @@ async fn fetch_outlook(attached: &AttachedNode, query: &OutlookQuery) -> Result<
     let answer = ask_node(attached, ANSWER_TIMEOUT, call).await.map_err(|error| error.to_string())?;
     let (outlook, _unknown) = Outlook::from_json(&answer.json).map_err(|error| error.to_string())?;
     Ok(Arc::new(outlook))
+}
+
+async fn fetch_trends(attached: &AttachedNode, query: &TrendQuery) -> Result<Arc<Trends>, ApiError> {
+    let request = crate::messages::trends_request(query);
+    let call = |channel| async move {
+        ViewServiceClient::new(channel).max_decoding_message_size(MAX_VIEW_BYTES).get_trends(request).await
+    };
+    let answer = ask_node(attached, ANSWER_TIMEOUT, call).await?;
+    crate::messages::parse_trends(&answer.json).map(Arc::new)
 }
 
 async fn fetch_incidents(attached: Arc<AttachedNode>) -> Result<Arc<IncidentList>, String> {

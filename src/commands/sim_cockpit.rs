@@ -157,6 +157,12 @@ impl SimulationPlayer {
             CockpitRequest::Outlook(_) => {
                 self.feed.send(Msg::Outlook(Err("this is a simulation".to_owned())));
             }
+            CockpitRequest::Trends { id, .. } => {
+                self.feed.send(Msg::Trends {
+                    id,
+                    outcome: Err("a simulation records no requests or loads".to_owned()),
+                });
+            }
             CockpitRequest::Copy(text) => desktop::copy_through_tmux(text, self.feed.clone()),
             CockpitRequest::Remember(memory) => desktop::save_memory(&memory),
             // The cockpit handles quitting and repainting itself. The other requests do not apply to a simulation.

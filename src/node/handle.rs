@@ -27,6 +27,7 @@ use quorate_state::command::{Command, NodeAdmission, Proposal};
 use quorate_state::plan_report::{JointLoss, Preview};
 use quorate_state::{Answer, Reply, ReportedData, State, catalogue};
 use quorate_transport::join_token::JoinToken;
+use quorate_trends::{TrendQuery, Trends};
 use quorate_view::incidents::TroubleRecord;
 use quorate_view::{ClusterView, LogProgressView, Outlook, OutlookQuery, request_span};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -37,7 +38,9 @@ use crate::effects::{fencing, instance_logs};
 use crate::leader::{lease_server, proposals, sessions, transfer};
 use crate::peers::protocol::{FromLeader, PeerRefusal, ToLeader, decode_message, encode_message};
 use crate::recovery::{enter_epoch, fence_without_quorum};
-use crate::reporting::{audit_trail, decisions, notifier, outlook, receivers, recorder, view_publisher};
+use crate::reporting::{
+    audit_trail, decisions, notifier, outlook, receivers, recorder, trends, view_publisher,
+};
 use crate::{peer_server, quotas};
 use quorate_identity::data_dir::random_hex;
 
@@ -309,6 +312,10 @@ impl NodeApi for NodeHandle {
             Ok(Outlook { log, ..outlook::build_outlook(self.0.clone(), query).await? })
         }
         .boxed()
+    }
+
+    fn read_trends(&self, query: TrendQuery) -> BoxFuture<'_, Result<Trends, SubmitError>> {
+        trends::read_trends(self.0.clone(), query).boxed()
     }
 
     fn test_fencing(&self, node: NodeId) -> BoxFuture<'_, Result<Vec<FenceTest>, SubmitError>> {

@@ -39,6 +39,7 @@ pub mod foreign;
 mod full_disk;
 mod given_input;
 mod gossip;
+mod graphs;
 mod growth;
 mod health;
 mod holders;

@@ -17,6 +17,7 @@ use quorate_state::catalogue::Listing;
 use quorate_state::command::{Command, Proposal};
 use quorate_state::plan_report::{JointLoss, Preview};
 use quorate_state::{Answer, KvChange, ReportedData, State};
+use quorate_trends::{TrendQuery, Trends};
 use quorate_view::incidents::TroubleRecord;
 use quorate_view::{ClusterView, Outlook, OutlookQuery};
 use tokio::sync::watch;
@@ -229,6 +230,9 @@ pub trait NodeApi: Send + Sync + 'static {
 
     /// Returns recent loads and health as this node sees them, and a forecast for the loss of each node.
     fn build_outlook(&self, query: OutlookQuery) -> BoxFuture<'_, Result<Outlook, SubmitError>>;
+
+    /// Returns the figures behind the graphs.
+    fn read_trends(&self, query: TrendQuery) -> BoxFuture<'_, Result<Trends, SubmitError>>;
 
     /// Queries the power state from every fence device of a node, without switching anything.
     fn test_fencing(&self, node: NodeId) -> BoxFuture<'_, Result<Vec<FenceTest>, SubmitError>>;

@@ -5,6 +5,7 @@ use quorate_model::access::Role;
 use quorate_proto::calls::{Call, act_of_call};
 use quorate_state::command::RolloutAction;
 use quorate_state::plan_report::JointLoss;
+use quorate_trends::Trends;
 use quorate_view::Outlook;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
@@ -131,6 +132,7 @@ fn describe_call(schemas: &mut SchemaGenerator, route: &RestRoute, call: &Call) 
     let mut operation = describe_request(schemas, route, &method.input());
     let mut answer = match method.name() {
         "GetOutlook" => schemas.subschema_for::<Outlook>().into(),
+        "GetTrends" => schemas.subschema_for::<Trends>().into(),
         "ForecastLoss" => schemas.subschema_for::<JointLoss>().into(),
         "RaftStatus" | "TransferLeader" => schemas.subschema_for::<RaftJson>().into(),
         "GetPast" => json!({"type": "object"}),
@@ -222,6 +224,8 @@ fn request_field_schema(schemas: &mut SchemaGenerator, field: &FieldDescriptor) 
         "name" | "nodes" | "services" => text_like(NAME),
         "to" | "node" if field.kind() == Kind::String => text_like(&format!("({NAME})?")),
         "slots" => text_like(&format!("{NAME}/[0-9]{{1,9}}")),
+        "sums" => text_like(&format!("{NAME}={NAME}(,{NAME})*")),
+        "span" => json!({"enum": crate::trends::SPANS.map(|(word, _)| word)}),
         "reason" => json!({"type": "string", "pattern": "\\S"}),
         "states" => json!({"enum": crate::jobs::list_run_states()}),
         "role" => json!({"enum": Role::ALL.map(|(name, _)| name)}),

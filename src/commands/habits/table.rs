@@ -321,7 +321,7 @@ pub(super) const READING_COMMANDS: &str = "status|nodes|services|instances|opera
     what-if|history|plan|check|import|explain|versions|groups|jobs|runs|configs|artifacts|alerts|state|deleted|\
     backups|audit|version|catalogue|sessions|members|completions|help|job list|job logs|job next|config get|\
     config diff|config list|kv get|kv list|kv watch|settings get|raft status|token list|secret status|\
-    snapshot verify|history diff|gossip info|recipe|recipe caddy|recipe haproxy|recipe postgres|recipe redis";
+    snapshot verify|history diff|history graphs|gossip info|recipe|recipe caddy|recipe haproxy|recipe postgres|recipe redis";
 
 pub(super) const CHANGING_OPTIONS: &str = "--use-copy|--empty|--keep|--test|--finish-upgrade";
 
