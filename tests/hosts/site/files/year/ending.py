@@ -7,7 +7,9 @@ import socket
 import time
 
 from accounts import close_accounts
+from graphs import compare_graphs
 from hosts import HOSTS, SHARED, SHARED_ON_HOST, Failure, await_true, do_together, host_of, reboot_host, say, type_on, wipe_disk
+from morning import hold
 from owner import PSQL, REDIS, Owner
 from project import ALBUM, ALBUM_HOST, APPLICATIONS, BACKUPS
 from turn import Turn
@@ -160,4 +162,4 @@ def back_up_and_reboot_all(turn: Turn) -> None:
         compare_contents(turn, saved, "after the reboot")
 
 
-ENDING = {function.__name__: function for function in (close_accounts, lose_all_hosts, back_up_and_reboot_all)}
+ENDING = {step.__name__: step for step in (close_accounts, compare_graphs, hold, lose_all_hosts, back_up_and_reboot_all)}

@@ -7,6 +7,7 @@ touch "$LEDGER"
 mkdir -p pages/cgi-bin
 cat >pages/cgi-bin/ledger <<'PAGE'
 #!/bin/sh -e
+[ -z "${DELAY:-}" ] || sleep "$DELAY"
 [ -z "$QUERY_STRING" ] || echo "$QUERY_STRING" >>"$LEDGER"
 printf 'Content-Type: text/plain\r\n\r\n%s %s\n' "$RELEASE" "$RUN"
 [ -n "$QUERY_STRING" ] || cat "$LEDGER"

@@ -17,6 +17,7 @@ from accounts import compare_downtime
 from checks import CHECKS
 from ending import ENDING
 from hosts import HOSTS, Failure, say, type_on
+from morning import MORNING, add_disk
 from owner import Owner
 from project import APPLICATIONS
 from steps import DECK
@@ -82,11 +83,11 @@ def live(seed, drawn, owner):
         say(f"step {number}: {name}")
         turn = Turn(number, random.Random(f"{seed}/{number}"), owner, witness)
         turns.append(turn)
-        if not attempt(turn, (DECK | ENDING)[name]) and name in ENDING:
+        if not attempt(turn, (DECK | MORNING | ENDING)[name]) and name in ENDING:
             break
         is_usable = attempt(turn, Turn.settle)
         attempt(turn, judge)
-        if name in DECK:
+        if name not in ENDING:
             attempt(turn, compare_downtime)
         say(describe_cost(turn))
         if not is_usable:
@@ -110,8 +111,12 @@ def give_up(failure):
 def main():
     seed = int(sys.argv[1])
     names = draw_steps(seed, int(sys.argv[2])) if sys.argv[2].isdigit() else sys.argv[2].split(",")
-    if unknown := set(names) - set(DECK):
-        sys.exit(f"There is no step {', '.join(sorted(unknown))}. The steps are: {', '.join(DECK)}")
+    if unknown := set(names) - set(DECK | MORNING):
+        sys.exit(f"There is no step {', '.join(sorted(unknown))}. The steps are: {', '.join(DECK | MORNING)}")
+    if "growing_disk" in names:
+        if {"revert_host", "replace_host"} & set(names):
+            sys.exit("growing_disk needs a disk that revert_host and replace_host do not handle.")
+        add_disk()
     threading.excepthook = give_up
     owner = Owner(has_tunnel=seed % 2 == 1)
     say(f"seed {seed}, {'with' if owner.has_tunnel else 'without'} a tunnel: {','.join(names)}")

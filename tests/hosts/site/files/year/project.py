@@ -41,6 +41,7 @@ class Project:
     web_replicas: int = 2
     worker: str = "worker"
     volume: str = "orders"
+    is_shop_slow: bool = False
 
     def describe_web(self):
         return {
@@ -62,6 +63,8 @@ class Project:
         common = {"image": f"shop:{self.releases['shop']}", "init": True, "restart": "always"}
         mount = f"{self.volume}:/orders"
         web = {"command": "sh /ledger.sh shop /orders 80", "expose": [80], "volumes": [mount, "./ledger.sh:/ledger.sh:ro"]}
+        if self.is_shop_slow:
+            web["environment"] = {"DELAY": "1"}
         return {
             "name": "shop",
             "services": {

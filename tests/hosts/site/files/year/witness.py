@@ -34,6 +34,10 @@ Write = namedtuple("Write", "key sent acknowledged run")
 Verdict = namedtuple("Verdict", "asked host is_all_clear")
 Process = namedtuple("Process", "program host pid")
 
+# The application of each request that a front has taken, and of each that it has answered with a server error.
+sent_requests: list[str] = []
+failed_requests: list[str] = []
+
 
 class Unreachable(Failure):
     """A host takes no connection, so a browser would try the next address."""
@@ -49,8 +53,11 @@ def fetch(host, application, key=""):
     try:
         with plain, TRUST.wrap_socket(plain, server_hostname=name) as stream:
             stream.sendall(f"GET /cgi-bin/ledger?{key} HTTP/1.1\r\nHost: {name}\r\nConnection: close\r\n\r\n".encode())
+            sent_requests.append(application)
             with http.client.HTTPResponse(stream) as response:
                 response.begin()
+                if response.status >= 500:
+                    failed_requests.append(application)
                 words = response.read().decode().split()
     except (OSError, http.client.HTTPException) as error:
         raise Failure(f"{name} on host {host}: {error}") from error

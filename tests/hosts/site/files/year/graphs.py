@@ -1,0 +1,51 @@
+"""Holds the requests and errors in each host's graphs against the visitors' own counts.
+
+Every request of a visitor, a step or a check goes through `witness.fetch`, which counts it once a front has taken it.
+The fronts do not count the nodes' probes, and a look at a certificate sends no request.
+"""
+
+import contextlib
+import json
+import time
+
+from accounts import SERVICES
+from hosts import HOSTS, Failure, await_true, say, site
+from turn import Turn
+from witness import failed_requests, sent_requests
+
+TOLERANCE = 0.02
+# A count passes from a front to its node, and from there to the other nodes, in steps of five seconds.
+TIME_TO_ARRIVE = 25
+
+
+def list_figures(host: int) -> list[tuple[str, int, int]]:
+    """Returns each figure's name, the visitors' count, and the count in this host's graphs."""
+    graphs = json.loads(site("on", host, "quorate", "-o", "json", "history", "graphs", *SERVICES.values(), seconds=30))
+    return [
+        (f"{figure} of {name}", own.count(name), sum(point[figure] for point in graphs["subjects"][service] if point))
+        for name, service in SERVICES.items()
+        for figure, own in (("requests", sent_requests), ("errors", failed_requests))
+    ]
+
+
+def is_close(counted: int, graphed: int) -> bool:
+    return abs(graphed - counted) <= counted * TOLERANCE
+
+
+def compare_graphs(turn: Turn) -> None:
+    def do_all_agree() -> bool:
+        return all(is_close(counted, graphed) for host in HOSTS for _, counted, graphed in list_figures(host))
+
+    turn.has_paused_visitors = True
+    with turn.witness.pause_writes():
+        # Figures that are too high would pass through the tolerance while they still rise.
+        time.sleep(TIME_TO_ARRIVE)
+        with contextlib.suppress(Failure):
+            await_true("the graphs agree with the visitors", do_all_agree, 60)
+        for host in HOSTS:
+            for what, counted, graphed in list_figures(host):
+                line = f"{what}: the visitors counted {counted}, and the graphs of host {host} have {graphed}"
+                if is_close(counted, graphed):
+                    say(f"  {line}")
+                else:
+                    turn.report(line)
