@@ -21,7 +21,7 @@ use keys::colours::{format_in_colours, open_in_colours};
 use quorate_tui::Msg;
 use quorate_view::{ClusterView, JsonAnswer, Outlook};
 
-const USAGE: &str = "usage: screens healthy|lost|drain|empty|no_quorum|split|fenced|to_be_fenced|big|\
+const USAGE: &str = "usage: screens morning|healthy|lost|drain|empty|no_quorum|split|fenced|to_be_fenced|big|\
                      real|real_lost|real_drain|real_split|FILE.json WIDTHxHEIGHT [ascii|theme:NAME] [KEYS..]";
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -73,6 +73,7 @@ type Fixture = (ClusterView, Option<Arc<Outlook>>);
 fn load_fixture(name: &str) -> Result<Fixture, Box<dyn Error>> {
     let view = match name {
         "healthy" => fixtures::healthy(),
+        "morning" => fixtures::morning::morning(),
         "lost" => fixtures::lost(),
         "drain" => fixtures::drain(),
         "empty" => fixtures::empty(),
