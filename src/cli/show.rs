@@ -22,15 +22,20 @@ use crate::list::{ListArgs, ListFormat, filter_rows, print_list};
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::stacks::label_slot;
 use crate::table::{TextTable, format_duration, format_time};
-use crate::what_if::{LossTolerance, fetch_outlook};
+use crate::what_if::{LossTolerance, fetch_outlook, fetch_outlook_with};
 use crate::{alerts, backups, state};
+
+/// The API's limit on the services in one outlook.
+const MAX_ASKED_SERVICES: usize = 256;
 
 /// Prints a screen of the cockpit as plain lines. Like the cockpit, this works without a quorum or an outlook.
 pub async fn print_plain(global: &GlobalArgs, screen: &str) -> Result<(), ApiError> {
     let client = &mut ApiClient::from_options(global)?;
     let view = fetch_view(client, true).await?.view;
     let nodes = view.nodes.keys().take(quorate_tui::PLAIN_LOSSES).map(ToString::to_string).collect();
-    let outlook = if client.past.is_asked() { None } else { fetch_outlook(client, nodes).await.ok() };
+    let services = view.services.keys().take(MAX_ASKED_SERVICES).map(ToString::to_string).collect();
+    let outlook =
+        if client.past.is_asked() { None } else { fetch_outlook_with(client, nodes, services).await.ok() };
     print(&quorate_tui::plain_text(screen, &view, &outlook.unwrap_or_default()))
 }
 

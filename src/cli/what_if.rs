@@ -63,11 +63,20 @@ impl LossTolerance {
 }
 
 pub(super) async fn fetch_outlook(client: &mut ApiClient, nodes: Vec<String>) -> Result<Outlook, ApiError> {
+    fetch_outlook_with(client, nodes, Vec::new()).await
+}
+
+/// Also fetches the releases and backups of some services.
+pub(super) async fn fetch_outlook_with(
+    client: &mut ApiClient,
+    nodes: Vec<String>,
+    services: Vec<String>,
+) -> Result<Outlook, ApiError> {
     parse_answer(
         &write_call!(
             client,
             ViewServiceClient::get_outlook,
-            GetOutlookRequest { nodes, ..Default::default() }
+            GetOutlookRequest { nodes, services, ..Default::default() }
         )?
         .json,
     )

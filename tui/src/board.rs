@@ -11,13 +11,20 @@ use quorate_view::delta::changed_rows;
 use quorate_view::{ClusterView, NodeState, NodeView, ServiceView, Severity, ShutdownView, VerdictWord};
 
 use crate::app::App;
+use crate::board_facts::{FactColumns, KnownFacts};
 use crate::folds::MAX_UNFOLDED;
+use crate::groups::is_background;
 use crate::location::BoardCursor;
 use crate::rows::instances::service_instances;
 use crate::rows::{RowSubject, TableRow, instances};
 use crate::table_model::TableId;
 
 const MIN_COLUMN_WIDTH: u16 = 11;
+/// What the nodes and the names keep if the figures would not fit otherwise.
+const SQUEEZED_COLUMN_WIDTH: u16 = 10;
+const SQUEEZED_NAME_WIDTH: u16 = 9;
+/// `◇ copy 12 s` and the gap.
+const WORDED_COLUMN_WIDTH: u16 = 13;
 const MAX_COLUMN_WIDTH: u16 = 48;
 /// The columns that long names of services leave to groups of nodes.
 const GROUP_COLUMNS: u16 = 4;
@@ -62,8 +69,12 @@ pub(crate) struct Board {
     pub columns: Vec<BoardColumn>,
     pub name_width: u16,
     pub count_width: u16,
-    /// 0 if there is no room for notes.
+    /// The room for the figures, or else for notes; 0 if there is none.
     pub note_width: u16,
+    pub facts: FactColumns,
+    pub known: KnownFacts,
+    /// True during an outage or a decision, when the nodes and the choices need the room.
+    pub is_troubled: bool,
     pub column_width: u16,
     pub has_hour: bool,
     /// The groups that were opened, the innermost last.
@@ -74,8 +85,9 @@ pub(crate) struct Board {
     pub switching: BTreeSet<ServiceName>,
     /// The width for which the columns were computed; `None` after the nodes or the open group changed.
     made_for: Option<u16>,
-    /// These two only grow, so that the columns stay in place when a service goes or shrinks.
+    /// These three only grow, so that the columns stay in place when a service goes or shrinks.
     longest_name: usize,
+    longest_label: usize,
     longest_count: u16,
     column_of: BTreeMap<NodeId, usize>,
     cells: BTreeMap<ServiceName, Vec<BoardCell>>,
@@ -103,6 +115,7 @@ impl Board {
             }
         }
         self.departures.follow_view(&changed_nodes, new);
+        let known_before = self.known;
         for (name, service) in changed_rows(old.map(|old| &old.services), &new.services) {
             if service.is_some_and(is_switching) {
                 self.switching.insert(name.clone());
@@ -110,6 +123,7 @@ impl Board {
                 self.switching.remove(name);
             }
             let Some(service) = service else { continue };
+            self.known.add_service(service);
             // A folded group counts the instances of many services.
             let least = if new.services.len() > 2 * MAX_UNFOLDED {
                 100
@@ -120,11 +134,19 @@ impl Board {
             };
             let name_width = measure_name(service);
             let count_width = 2 * (service.replicas.wanted.max(least).ilog10() as u16 + 1) + 1;
-            if name_width > self.longest_name || count_width > self.longest_count {
+            let label_width = measure_label(service);
+            if name_width > self.longest_name
+                || label_width > self.longest_label
+                || count_width > self.longest_count
+            {
+                self.longest_label = self.longest_label.max(label_width);
                 self.longest_name = self.longest_name.max(name_width);
                 self.longest_count = self.longest_count.max(count_width);
                 self.made_for = None;
             }
+        }
+        if self.known != known_before {
+            self.made_for = None;
         }
         for (key, now) in changed_rows(old.map(|old| &old.instances), &new.instances) {
             let before = old.and_then(|old| old.instances.get(key)).map(AsRef::as_ref);
@@ -163,6 +185,11 @@ impl Board {
         TITLE_PADDING + self.name_width + self.count_width + self.note_width + self.column_width * at as u16
     }
 
+    /// Returns the distance of the figures or the notes from the left edge.
+    pub fn facts_start(&self) -> u16 {
+        self.column_start(0) - self.note_width - u16::from(self.facts.gap < CELL_GAP)
+    }
+
     pub fn is_lost_column(&self, at: usize) -> bool {
         self.columns
             .get(at)
@@ -198,7 +225,7 @@ impl Board {
             None => view.nodes.values().map(AsRef::as_ref).collect(),
         };
         nodes.sort_by_key(|node| natural_order(node.name.as_str()));
-        // The nodes get their room first. Then come the names in full, the last hour, and the notes.
+        // The nodes get their room first. Then come the names in full, the figures, the last hour, and the notes.
         let planned =
             if nodes.len() > usize::from(width / MIN_COLUMN_WIDTH) { 5 } else { nodes.len().max(1) as u16 };
         self.count_width = self.longest_count.clamp(3, (width / 16).max(3));
@@ -216,11 +243,19 @@ impl Board {
             self.name_width = self.name_width.max(wanted.min(spare));
         }
         room = room.saturating_sub(self.name_width);
+        let widest = group_nodes(&nodes, usize::from(room / MIN_COLUMN_WIDTH).max(2));
+        // No figure costs a node or a zone its column. Ranges of names may as well be fewer.
+        let has_ranges = widest.len() < nodes.len() && widest.iter().all(|column| column.zone.is_none());
+        let kept = (widest.len() as u16).clamp(1, if has_ranges { GROUP_COLUMNS } else { u16::MAX });
+        room = self.fit_facts(view, room, kept);
         self.has_hour = width >= 100 && room > HOUR_WIDTH + ROOMY_COLUMN_WIDTH * planned;
         room -= if self.has_hour { HOUR_WIDTH + 1 } else { 0 };
-        self.note_width = if room >= NOTE_WIDTH + ROOMY_COLUMN_WIDTH * planned { NOTE_WIDTH } else { 0 };
-        room -= self.note_width;
-        self.columns = group_nodes(&nodes, usize::from(room / MIN_COLUMN_WIDTH).max(2));
+        self.note_width = self.facts.width();
+        if self.note_width == 0 && room >= NOTE_WIDTH + ROOMY_COLUMN_WIDTH * planned {
+            self.note_width = NOTE_WIDTH;
+            room -= NOTE_WIDTH;
+        }
+        self.columns = group_nodes(&nodes, usize::from((room / MIN_COLUMN_WIDTH).max(kept)).max(2));
         self.column_width = (room / self.columns.len().max(1) as u16).min(MAX_COLUMN_WIDTH);
         let numbered = self.columns.iter().enumerate();
         self.column_of = numbered
@@ -228,6 +263,50 @@ impl Board {
             .collect();
         self.cells.clear();
         self.made_for = Some(width);
+    }
+
+    /// Chooses the figures that fit beside a number of columns, and returns the room that they leave.
+    fn fit_facts(&mut self, view: &ClusterView, room: u16, columns: u16) -> u16 {
+        let spare = |column_width: u16| room.saturating_sub(column_width.saturating_mul(columns));
+        let wide = self.known.fit_wide(spare(WORDED_COLUMN_WIDTH));
+        self.facts = wide.unwrap_or_else(|| self.known.fit_narrow(spare(MIN_COLUMN_WIDTH)));
+        if self.is_troubled {
+            // The columns stay in place if they are wide enough.
+            if self.facts.width() > spare(ROOMY_COLUMN_WIDTH) {
+                self.facts = FactColumns::default();
+            }
+        } else if let Some(left) =
+            self.known.list_narrow().find_map(|more| self.squeeze_in_facts(more, view, room, columns))
+        {
+            return left;
+        }
+        room - self.facts.width()
+    }
+
+    /// Narrows names, counts and nodes if more figures then fit, and returns the room for the nodes.
+    fn squeeze_in_facts(
+        &mut self,
+        more: FactColumns,
+        view: &ClusterView,
+        room: u16,
+        columns: u16,
+    ) -> Option<u16> {
+        if !self.known.has_sites || self.facts.shown.len() >= more.shown.len() {
+            return None;
+        }
+        let count_width = self.count_width.min(measure_counts(view));
+        // The last column needs no gap after it.
+        let shared =
+            (room + self.name_width + self.count_width + CELL_GAP).checked_sub(count_width + more.width())?;
+        let wanted = self.longest_label.max(6).min(usize::from(self.name_width)) as u16;
+        let name_width = wanted.min(shared.checked_sub(SQUEEZED_COLUMN_WIDTH * columns)?);
+        if name_width < wanted.min(SQUEEZED_NAME_WIDTH) {
+            return None;
+        }
+        self.facts = more;
+        self.name_width = name_width;
+        self.count_width = count_width;
+        Some(shared - name_width)
     }
 
     fn fill_row(&mut self, view: &ClusterView, service: &ServiceName) {
@@ -268,6 +347,26 @@ fn measure_name(service: &ServiceView) -> usize {
         Some(group) if !name.starts_with(group) => group.len().max(name.len()) + 2,
         Some(_) | None => name.len(),
     }
+}
+
+/// Returns the width that a service needs on a calm board, where it does not repeat the name of its group.
+fn measure_label(service: &ServiceView) -> usize {
+    let name = service.name.as_str();
+    match service.group.as_ref().map(|group| group.as_str()) {
+        _ if service.is_helper() || is_background(service) => 0,
+        Some(group) if name.starts_with(group) => (group.len() + 2).max(name.len() - group.len() + 1),
+        Some(_) | None => measure_name(service),
+    }
+}
+
+/// Returns the width of the largest count of a service or a group, such as `12/12`.
+fn measure_counts(view: &ClusterView) -> u16 {
+    let mut sums: BTreeMap<&str, u32> = BTreeMap::new();
+    for service in view.services.values().filter(|service| !service.is_helper()) {
+        let row = service.group.as_ref().map_or(service.name.as_str(), |group| group.as_str());
+        *sums.entry(row).or_default() += service.replicas.wanted;
+    }
+    2 * (sums.into_values().fold(1, u32::max).ilog10() as u16 + 1) + 1
 }
 
 fn is_switching(service: &ServiceView) -> bool {
@@ -357,7 +456,14 @@ impl App {
         let Some(view) = self.view.clone().filter(|_| self.is_home()) else { return };
         let mut board = std::mem::take(&mut self.board);
         let width = self.size.0 - self.side_pane_width();
-        if board.made_for != Some(width) {
+        // An election is over too soon to move the columns for it.
+        let is_troubled = if view.standing.is_electing() {
+            board.is_troubled
+        } else {
+            self.has_outage || self.has_decision()
+        };
+        if board.made_for != Some(width) || board.is_troubled != is_troubled {
+            board.is_troubled = is_troubled;
             board.make_columns(&view, &self.names, width);
         }
         self.services_near_cursor().for_each(|service| board.fill_row(&view, &service.name));

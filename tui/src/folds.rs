@@ -4,12 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
+use quorate_model::front::RequestCounts;
 use quorate_model::ids::{GroupName, NodeId, ServiceName};
 use quorate_model::spec::Priority;
 use quorate_paint::theme::Glyphs;
 use quorate_status::{Trouble, TroubleCause};
 use quorate_view::ServiceView;
 
+use crate::board_facts::count_last_minute;
 use crate::rows::TableRow;
 
 /// A board with more services than this folds its groups.
@@ -27,6 +29,8 @@ pub(crate) struct ServiceFold {
     pub priorities: BTreeMap<Priority, usize>,
     pub healthy: u32,
     pub wanted: u32,
+    /// The requests for all its sites, if it has any.
+    pub last_minute: Option<RequestCounts>,
     /// Counted when it is first needed, because most folds of a large board are not on screen.
     services_by_node: OnceLock<BTreeMap<NodeId, usize>>,
 }
@@ -77,7 +81,17 @@ impl ServiceFold {
             healthy += service.replicas.healthy;
             wanted += service.replicas.wanted;
         }
-        ServiceFold { reason, services, priorities, healthy, wanted, services_by_node: OnceLock::new() }
+        let last_minute =
+            services.iter().map(Arc::as_ref).filter_map(count_last_minute).reduce(RequestCounts::plus);
+        ServiceFold {
+            reason,
+            services,
+            priorities,
+            healthy,
+            wanted,
+            last_minute,
+            services_by_node: OnceLock::new(),
+        }
     }
 
     /// Returns an id that is stable across views.

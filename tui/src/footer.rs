@@ -18,6 +18,7 @@ use crate::keymap::KeyMatch;
 use crate::location::ScreenId;
 use crate::places::Place;
 use crate::rows::{RowSubject, level_glyph, level_role};
+use crate::status_lines::has_free_line;
 
 /// Below this width, the key of the palette leaves its room to the keys for the selection.
 const PALETTE_MIN_WIDTH: u16 = 100;
@@ -146,8 +147,10 @@ pub(crate) fn draw_message(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
         let hint =
             if is_alone && app.past.is_none() { " To add hosts, run `quorate join-token`" } else { "" };
         canvas.draw_text(area, 0, hint, TextRole::Dim);
-        if let Some(texts) = app.summarize_last_day() {
-            let rest = split_left(area, hint.len() as u16, u16::from(is_alone)).1;
+        let is_told_above = || app.view.as_ref().is_some_and(|view| has_free_line(&app.word_status(view).0));
+        if app.summarize_last_day().is_some() && !is_told_above() {
+            let texts = app.word_since_yesterday();
+            let rest = split_left(area, hint.len() as u16, 1 + u16::from(is_alone)).1;
             canvas.draw_text(rest, 0, format::first_fitting(&texts, rest.width), TextRole::Notice);
         }
         return;

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_model::front::FrontRole;
 use quorate_model::ids::GroupName;
-use quorate_view::{ClusterView, ServiceView, Severity};
+use quorate_view::{ClusterView, ServiceView, Severity, VerdictWord};
 
 use crate::folds::{FoldReason, GroupEntry, ServiceFold};
 use crate::rows::TableRow;
@@ -16,6 +17,14 @@ struct GroupParts {
     members: Vec<Arc<ServiceView>>,
     /// The members that have a row, in the order of the table.
     with_rows: Vec<Arc<ServiceView>>,
+}
+
+/// True for the issuer of a front and for a finished step of a project, which the board lists only in trouble.
+pub(crate) fn is_background(service: &ServiceView) -> bool {
+    let is_finished_step = service.verdict.word == VerdictWord::Finished
+        && service.group.is_some()
+        && !service.relations.dependants.is_empty();
+    is_finished_step || service.spec.front.as_ref().is_some_and(|front| front.role == FrontRole::Issuer)
 }
 
 /// Puts the entry of each group at the place of its first row. `is_pinned` selects further services that stay listed.

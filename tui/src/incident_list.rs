@@ -12,6 +12,7 @@ use quorate_view::table_cells::format_duration;
 use crate::app::App;
 use crate::commands::UiCommand;
 use crate::location::ScreenId;
+use crate::morning_text::count_releases;
 use crate::msg::CockpitRequest;
 use crate::places::{Place, PlaceRow, PlaceValue};
 use crate::rows::TableRow;
@@ -101,9 +102,30 @@ impl App {
             .map(|(name, ms)| format!(", {name} unavailable for {}", format_duration(ms)))
             .unwrap_or_default();
         let loss = if recent.iter().all(|report| report.lost_writes.is_empty()) { "" } else { ", data loss" };
-        let start = format!(" Since yesterday: {}{loss}", format::count_noun(recent.len(), "incident"));
+        let start = format!("{}{loss}", format::count_noun(recent.len(), "incident"));
         let key = self.keymap.name_key(UiCommand::Incidents);
-        Some(vec![format!("{start}{outage} (press {key})"), format!("{start} (press {key})")])
+        Some(vec![
+            format!("{start}{outage} (press {key})"),
+            format!("{start}{outage}"),
+            format!("{start} (press {key})"),
+            start,
+        ])
+    }
+
+    /// Words the releases and incidents of the last day for Home, as far as they are known. The longest wording is first.
+    pub(crate) fn word_since_yesterday(&self) -> Vec<String> {
+        if !self.is_home() || self.past.is_some() {
+            return Vec::new();
+        }
+        let list = &self.queries.incidents;
+        let is_quiet = list.recorded_since.is_some() && list.items.iter().all(|report| !report.ongoing);
+        let incidents =
+            self.summarize_last_day().or_else(|| is_quiet.then(|| vec!["no incident".to_owned()]));
+        let parts: Vec<String> = match (count_releases(&self.outlook.morning), incidents) {
+            (Some(releases), Some(forms)) => forms.iter().map(|form| format!("{releases}, {form}")).collect(),
+            (releases, forms) => forms.unwrap_or_else(|| Vec::from_iter(releases)),
+        };
+        parts.iter().map(|part| format!("Since yesterday: {part}.")).collect()
     }
 
     pub(crate) fn describe_availability(&self, service: &ServiceName) -> Option<String> {

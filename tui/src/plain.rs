@@ -8,8 +8,11 @@ use quorate_paint::theme::WITHOUT_GLYPHS;
 use quorate_status::{ShellVoice, Situation};
 use quorate_view::{ClusterView, Outlook};
 
+use crate::board_facts::count_last_minute;
+use crate::groups::is_background;
 use crate::loss_text;
-use crate::rows::CellContext;
+use crate::morning_text::{RowMorning, count_releases, find_disk, word_disk, word_error_share, word_rate};
+use crate::rows::{CellContext, TableRow};
 use crate::summary::spell_out_status;
 use crate::table_model::{TableId, TableModel, TableScope};
 
@@ -24,6 +27,9 @@ pub fn plain_text(screen: &str, view: &ClusterView, outlook: &Outlook) -> String
     let status = Situation::of(view).word_lines(view, Some(outlook), 0, &ShellVoice);
     let mut lines = spell_out_status(&status);
     lines.push(format!("Cluster {}, seen from {}: {}.", view.cluster.name, view.me, view.standing.sentence));
+    if screen == "home" {
+        lines.extend(describe_morning(view, outlook));
+    }
     let tables: &[(&str, TableId)] = match screen {
         "nodes" => &[("Nodes", TableId::Nodes)],
         "services" => &[("Services", TableId::Services)],
@@ -62,6 +68,33 @@ pub fn plain_text(screen: &str, view: &ClusterView, outlook: &Outlook) -> String
     })
 }
 
+/// Lists the figures that the board has beside the names of services and below the names of nodes.
+fn describe_morning(view: &ClusterView, outlook: &Outlook) -> Vec<String> {
+    let facts = &outlook.morning;
+    let mut lines =
+        Vec::from_iter(count_releases(facts).map(|releases| format!("Since yesterday: {releases}.")));
+    for service in view.services.values().filter(|service| !service.is_helper() && !is_background(service)) {
+        let morning = RowMorning::of(&TableRow::Service(service.clone()), facts);
+        let mut parts = vec![("release", morning.word_release(view.at))];
+        if let Some(minute) = count_last_minute(service) {
+            parts.push(("requests", word_rate(minute.requests)));
+            parts.push(("errors in the last minute", word_error_share(minute.failures(), minute.requests)));
+        }
+        parts.extend([("backup", morning.word_backup(view.at).0), ("site", morning.word_site(view.at))]);
+        let known: Vec<String> =
+            parts.iter().filter_map(|(title, forms)| Some(format!("{title} {}", forms.first()?))).collect();
+        if !known.is_empty() {
+            lines.push(format!("{}: {}.", service.name, known.join("; ")));
+        }
+    }
+    for node in view.nodes.values().filter(|node| node.observed) {
+        lines.extend(
+            find_disk(node, facts).map(|disk| format!("Disk of {}: {}.", node.name, word_disk(disk).0[0])),
+        );
+    }
+    lines
+}
+
 fn describe_rows(id: TableId, view: &ClusterView) -> Vec<String> {
     let ctx = CellContext {
         view,
@@ -78,7 +111,7 @@ fn describe_rows(id: TableId, view: &ClusterView) -> Vec<String> {
     if heads[0].1.title == "STATE" {
         heads.swap(0, 1);
     }
-    let describe = |row: &crate::rows::TableRow| {
+    let describe = |row: &TableRow| {
         let cells =
             heads.iter().map(|(column, head)| (head.title.to_lowercase(), row.cell(*column, &ctx).text));
         let labelled_cells = cells

@@ -190,11 +190,11 @@ impl App {
         })
     }
 
-    /// Lists the services whose last hour the board shows. A group needs all of its services.
+    /// Lists the services whose last hour, release and backup the board shows. A group needs all of its services.
     fn list_charted_services(&self) -> Vec<ServiceName> {
         let mut names: Vec<ServiceName> =
             self.services_near_cursor().take(MAX_ASKED).map(|service| service.name.clone()).collect();
-        for row in self.rows_near_cursor().filter(|_| self.board.has_hour) {
+        for row in self.rows_near_cursor() {
             if let TableRow::Fold(fold) = row
                 && matches!(fold.reason, FoldReason::Group(_))
                 && names.len() + fold.services.len() <= MAX_ASKED

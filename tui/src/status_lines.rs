@@ -37,8 +37,10 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     let arrow = if status.advice.is_empty() { " " } else { glyphs.arrow };
     // A command that the operator is to type needs its names in full.
     let has_only_keys = !inputs.is_empty() && inputs.iter().all(|input| matches!(input, RemedyInput::Key(_)));
-    let advice = if has_only_keys {
+    let advice = if has_only_keys && !status.advice.is_empty() {
         labels.fit_sentence(&status.advice, room)
+    } else if has_free_line(&status) {
+        format::first_fitting(&app.word_since_yesterday(), room as u16).to_owned()
     } else {
         status.advice.fit(room).to_owned()
     };
@@ -52,6 +54,11 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         spans.extend(highlight_inputs(canvas, &format::clean(&text), &inputs));
         canvas.draw_line(area, row, &Line::from(spans));
     }
+}
+
+/// True if all is calm and there is nothing to press, so that the third line can sum up the last day.
+pub(crate) fn has_free_line(status: &StatusLines) -> bool {
+    status.level == Severity::Ok && status.advice.is_empty()
 }
 
 /// Returns the lines that replace those of a view whose node no longer answers. Its advice may be wrong by now.

@@ -12,9 +12,10 @@ use quorate_view::delta::changed_rows;
 use quorate_view::{ClusterView, EventView, ServiceView, Severity};
 use serde::{Deserialize, Serialize};
 
+use crate::board_facts::is_site;
 use crate::filter::Filter;
 use crate::folds::{FoldReason, MAX_UNFOLDED, MIN_FOLDED_TROUBLE, ServiceFold, fold_by_cause, group_id};
-use crate::groups::gather_groups;
+use crate::groups::{gather_groups, is_background};
 use crate::places::from_view::find_builder;
 use crate::places::{Place, PlaceRow};
 use crate::rows::{self, CellContext, RowKind, SortKey, TableRow};
@@ -237,7 +238,7 @@ impl TableModel {
     }
 
     fn may_fold(&self, service: &ServiceView) -> bool {
-        (self.has_groups() && service.group.is_some()) || service.is_helper()
+        (self.has_groups() && service.group.is_some()) || service.is_helper() || is_background(service)
     }
 
     fn has_groups(&self) -> bool {
@@ -263,6 +264,8 @@ impl TableModel {
             || (view.standing.quorum
                 && view.services.values().any(|it| it.verdict.level >= Severity::Warning));
         let most_open = match self.id {
+            // The row of a project has its figures, and all projects should fit one screen.
+            TableId::Board if view.services.values().map(Arc::as_ref).any(is_site) => 0,
             _ if has_trouble => MAX_OPEN_IN_TROUBLE,
             TableId::Board => MAX_UNFOLDED,
             _ => usize::MAX,
@@ -279,6 +282,10 @@ impl TableModel {
     /// True for a helper about which there is nothing to tell. The owner of a stack stands for that stack.
     fn is_hidden(&self, row: &TableRow, view: &ClusterView) -> bool {
         match row {
+            TableRow::Service(service) if self.id == TableId::Board && is_background(service) => {
+                (service.verdict.level < Severity::Warning || !view.standing.quorum)
+                    && !self.urgent.contains(&service.name)
+            }
             TableRow::Service(service) => {
                 rows::services::is_quiet_helper(service)
                     && !(service.spec.stack.is_some() && self.has_groups())

@@ -1,5 +1,6 @@
 //! The home screen unless the cluster is split: the board, and below it the choices of an incident, the selection,
 //! running operations, changes and events. A wide screen shows the selection beside the board instead.
+//! While all is calm, a tall screen also has the charts of the selection below the board.
 
 use quorate_paint::format;
 use quorate_paint::graph::LoadKind;
@@ -23,7 +24,7 @@ use crate::screens::draw_table_pane;
 use crate::table_model::TableId;
 use crate::widgets::board_grid::BoardGrid;
 use crate::widgets::decision_pane::DecisionPane;
-use crate::widgets::{details, side_pane, table};
+use crate::widgets::{details, side_pane, table, trend_pane};
 
 /// The rows of the frame around the body.
 const FRAME_HEIGHT: u16 = 7;
@@ -31,6 +32,8 @@ const FRAME_HEIGHT: u16 = 7;
 const TALL_HEIGHT: u16 = 30;
 /// The panes below the board leave it at least this many services.
 const MIN_SERVICE_ROWS: u16 = 3;
+/// The most rows for the selection with its charts.
+const MAX_CHARTED_ROWS: u16 = 20;
 const MAX_SWITCHOVERS: usize = 3;
 /// The most rows for the nodes' cpu and memory together, on a calm screen and in an incident.
 const MAX_GRAPH_ROWS: u16 = 9;
@@ -126,6 +129,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
                     "",
                 );
             }
+            LowerPane::Selection if has_trends(app) => details::draw_with_trends(canvas, here, app, ctx),
             LowerPane::Selection => details::draw(canvas, here, app, ctx),
             LowerPane::Running => draw_running(canvas, here, app, ctx),
             LowerPane::Changes => {
@@ -142,6 +146,10 @@ fn has_focus(app: &App, pane: LowerPane) -> bool {
     pane.table().is_some_and(|id| app.focused_pane() == Pane::Table(id))
 }
 
+fn has_trends(app: &App) -> bool {
+    app.size.1 >= TALL_HEIGHT && !app.board.is_troubled && app.past.is_none()
+}
+
 /// A column of several nodes has no history, and so nothing that a tall graph could show.
 fn has_load_to_draw(app: &App) -> bool {
     let mut nodes = app.board.columns.iter().filter_map(|column| app.find_node(column.single_node()?));
@@ -154,9 +162,15 @@ fn count_graph_rows(app: &App) -> u16 {
     if app.size.1 < TALL_HEIGHT {
         return u16::from(app.size.1 >= 18);
     }
-    let selection = if app.side_pane_width() > 0 { 0 } else { 7 };
+    let selection = match has_trends(app) {
+        // How the sites did all day says more than ten minutes of the hosts' load.
+        true if app.board.known.has_sites => return 1,
+        true => details::CHARTED_HEIGHT,
+        false if app.side_pane_width() > 0 => 0,
+        false => 7,
+    };
     // The board's other head rows, and a few changes.
-    let fixed = 4 + 6;
+    let fixed = 5 + 6;
     let groups = app.tables.get(&TableId::Board).map_or(0, |table| table.group_rows.len().min(1_000) as u16);
     let spare = body.saturating_sub(app.count_rows(TableId::Board) + groups + selection + fixed);
     if !has_load_to_draw(app) {
@@ -175,8 +189,20 @@ fn request_rows(
 ) -> Vec<(LowerPane, PaneRows)> {
     let is_tall = app.size.1 >= TALL_HEIGHT;
     let has_selection = app.count_rows(TableId::Board) > 0 || app.board.cursor.is_on_node;
+    let is_busy = app.count_rows(TableId::Running) > 0;
+    // Running operations and a pane with the focus get their rows before the charts do.
+    let charted_rows =
+        if is_busy || !app.is_on_board() { 8 } else { (app.size.1 / 5 * 2).min(MAX_CHARTED_ROWS) };
     let selection = match is_tall {
-        _ if app.side_pane_width() > 0 || !has_selection => PaneRows::NONE,
+        _ if !has_selection => PaneRows::NONE,
+        _ if app.side_pane_width() > 0 => match trend_pane::wanted_rows(app) {
+            Some(_) if has_trends(app) => PaneRows { least: 7, most: charted_rows },
+            _ => PaneRows::NONE,
+        },
+        true if has_trends(app) => PaneRows {
+            least: if app.board.known.has_sites && !is_busy { details::CHARTED_HEIGHT } else { 5 },
+            most: charted_rows,
+        },
         true => PaneRows { least: 5, most: 8 },
         false if decision.is_some() || app.has_outage => PaneRows { least: 3, most: 6 },
         false => PaneRows { least: 4, most: 5 },

@@ -7,7 +7,8 @@ use quorate_paint::format::first_fitting;
 use quorate_paint::theme::TextRole;
 use quorate_status::rollouts::is_new_version;
 use quorate_view::{
-    DataView, InstanceState, InstanceView, MigrationPhase, PrimaryPhase, ServiceView, Severity,
+    DataView, Health, InstanceState, InstanceView, MigrationPhase, PrimaryPhase, ServiceView, Severity,
+    VerdictWord,
 };
 use unicode_width::UnicodeWidthStr;
 
@@ -91,6 +92,10 @@ pub(crate) struct RowCells<'a> {
     data: Vec<&'a DataView>,
     /// The slots that are or were on a lost node, with that node.
     stranded: Vec<(&'a str, &'a NodeId)>,
+    /// True in the row of a stack of which some service runs. Otherwise the stack's owner only holds its data.
+    pub is_running_stack: bool,
+    /// The cell under the cursor names its instances, so that each can be selected.
+    pub cursor_column: Option<usize>,
 }
 
 impl<'a> RowCells<'a> {
@@ -114,7 +119,7 @@ impl<'a> RowCells<'a> {
                 stranded.extend(found.map(|instance| (instance.slot.as_str(), node)));
             }
         }
-        RowCells { app, ctx, service, moving, data, stranded }
+        RowCells { app, ctx, service, moving, data, stranded, is_running_stack: false, cursor_column: None }
     }
 
     /// Returns the labels of a cell. Those of its instances come first, in the order of the cell's keys. Never empty.
@@ -127,8 +132,9 @@ impl<'a> RowCells<'a> {
             return vec![label.unwrap_or_else(|| CellLabel::new(self.ctx.glyphs.dot, TextRole::Rule))];
         };
         let room = usize::from(width).saturating_sub(arriving.as_ref().map_or(0, |label| label.width() + 1));
-        let mut labels =
-            self.name_instances(cell, room).unwrap_or_else(|| vec![self.count_instances(cell, column)]);
+        let mut labels = self
+            .name_instances(cell, column, room)
+            .unwrap_or_else(|| vec![self.count_instances(cell, column, room)]);
         labels.extend(arriving);
         let left = usize::from(width).saturating_sub(measure_labels(&labels) + 1);
         let standby = node.and_then(|node| self.label_standby(node, left as u16));
@@ -136,15 +142,42 @@ impl<'a> RowCells<'a> {
         labels
     }
 
-    /// Labels each instance of a cell, in the longest form that fits. `None` if even the ordinals do not fit.
-    fn name_instances(&self, cell: &BoardCell, room: usize) -> Option<Vec<CellLabel>> {
+    /// Labels each instance of a cell, in the longest form that fits. `None` if a count says as much, or if even the
+    /// ordinals do not fit.
+    fn name_instances(&self, cell: &BoardCell, column: usize, room: usize) -> Option<Vec<CellLabel>> {
         if cell.keys.len() != cell.count {
             return None;
         }
         let found: Vec<&InstanceView> =
             cell.keys.iter().filter_map(|key| self.app.find_instance(key)).collect();
+        let is_lost = self.app.board.is_lost_column(column);
+        if let [one] = found[..]
+            && !is_lost
+            && let Some(label) = self.word_instance(one, room)
+        {
+            return Some(vec![label]);
+        }
+        let is_plain = |instance: &&InstanceView| {
+            instance.state == InstanceState::Running
+                && instance.observed
+                && !is_primary(self.service, instance)
+                && !is_new_version(self.ctx.view, instance)
+        };
+        let has_signs =
+            !(self.stranded.is_empty() && self.data.is_empty() && self.service.addresses.is_empty());
+        if cell.worst == Some(Severity::Ok)
+            && !has_signs
+            && self.cursor_column != Some(column)
+            && found.iter().all(is_plain)
+        {
+            return None;
+        }
         let label_all = |name: &str, gap: &str| -> Vec<CellLabel> {
-            found.iter().map(|instance| self.label_instance(instance, name, gap)).collect()
+            let label = |instance: &&InstanceView| {
+                let ordinal = instance.slot.get(self.service.name.as_str().len()..).unwrap_or_default();
+                self.label_instance(instance, self.name_helper().unwrap_or(&format!("{name}{ordinal}")), gap)
+            };
+            found.iter().map(label).collect()
         };
         let fits = |labels: &Vec<CellLabel>| !labels.is_empty() && measure_labels(labels) <= room;
         // Long names often begin alike, so a cut one would say less than the title of the row.
@@ -158,18 +191,36 @@ impl<'a> RowCells<'a> {
         }
         let tight = label_all(name, "");
         let name_width = (name.len() + room).saturating_sub(measure_labels(&tight));
-        let is_lost = |instance: &&InstanceView| {
-            instance.node.as_ref().is_some_and(|node| self.app.board.departures.is_lost(node))
-        };
-        let is_in_brackets = found.iter().any(is_lost);
-        let least = if is_in_brackets { MIN_BRACKETED_NAME_WIDTH } else { MIN_NAME_WIDTH };
+        let least = if is_lost { MIN_BRACKETED_NAME_WIDTH } else { MIN_NAME_WIDTH };
         if fits(&tight) {
             Some(tight)
         } else if found.len() == 1 && name_width >= least {
             Some(label_all(&self.cut_name(name_width), ""))
         } else {
-            Some(label_all("", "")).filter(|labels| !is_in_brackets && fits(labels))
+            Some(label_all("", "")).filter(|labels| !is_lost && fits(labels))
         }
+    }
+
+    /// Labels the only instance of a cell by its role or its state, since the row has its name.
+    fn word_instance(&self, instance: &InstanceView, room: usize) -> Option<CellLabel> {
+        if self.name_helper().is_some() && !self.is_running_stack {
+            return None;
+        }
+        let is_replica = self.service.primary.as_ref().is_some_and(|primary| {
+            primary.instance.as_ref().is_some_and(|slot| *slot != instance.slot)
+                && primary.members.iter().any(|member| member.instance == instance.slot && member.ready)
+        });
+        let (word, short) = match instance.state {
+            _ if instance.finished.as_ref().is_some_and(|finished| finished.well) => ("finished", "done"),
+            InstanceState::Running if instance.pause_reason.is_some() => ("paused", "paused"),
+            InstanceState::Running if instance.health == Health::Unhealthy => ("unhealthy", "failing"),
+            InstanceState::Running if is_primary(self.service, instance) => ("primary", "up"),
+            InstanceState::Running if is_replica => ("replica", "up"),
+            InstanceState::Running => ("running", "up"),
+            state => (instances::state_name(state), instances::state_name(state)),
+        };
+        let forms = [(word, " "), (word, ""), (short, " "), (short, "")].into_iter();
+        forms.map(|(text, gap)| self.label_instance(instance, text, gap)).find(|label| label.width() <= room)
     }
 
     /// Cuts the service's name at its end. The result is empty if it could be taken for another service.
@@ -188,12 +239,10 @@ impl<'a> RowCells<'a> {
         spec.stack.as_ref().map(|_| "data").or(spec.origin.address_of.as_ref().map(|_| "IP"))
     }
 
-    /// `name` stands for the service's name, and `gap` separates the signs from it.
+    /// `name` stands for the instance, and `gap` separates the signs from it.
     fn label_instance(&self, instance: &InstanceView, name: &str, gap: &str) -> CellLabel {
         let glyphs = self.ctx.glyphs;
         let board = &self.app.board;
-        let ordinal = instance.slot.get(self.service.name.as_str().len()..).unwrap_or_default();
-        let name = self.name_helper().map_or_else(|| format!("{name}{ordinal}"), str::to_owned);
         let data = self.find_newest_data(instance);
         let mut signs = self.list_signs(instance, data.is_some());
         if !signs.is_empty() {
@@ -209,10 +258,7 @@ impl<'a> RowCells<'a> {
             let doubt = if may_run && !gap.is_empty() { "?" } else { "" };
             return CellLabel { signs, text: format!("({name}){doubt}"), role };
         }
-        let (text, role) = instance_label(&name, gap, instance, self.ctx);
-        // A bare ordinal is easily missed among the dots of the empty cells.
-        let is_bare = signs.is_empty() && role == TextRole::Ok && !gap.is_empty() && text.starts_with('/');
-        let text = if is_bare { format!("{} {text}", glyphs.ok) } else { text };
+        let (text, role) = instance_label(name, gap, instance, self.ctx);
         let is_recent =
             instance.started_at.is_none_or(|at| self.ctx.view.at.duration_since(at).0 < ARRIVAL_MS);
         let source = self.stranded.iter().find(|(slot, _)| is_recent && *slot == instance.slot);
@@ -247,8 +293,8 @@ impl<'a> RowCells<'a> {
         signs.into_iter().filter(|(applies, _)| *applies).map(|(_, sign)| sign).collect()
     }
 
-    /// Labels a cell whose instances are too many to name.
-    fn count_instances(&self, cell: &BoardCell, column: usize) -> CellLabel {
+    /// Labels a cell by the number of its instances.
+    fn count_instances(&self, cell: &BoardCell, column: usize, room: usize) -> CellLabel {
         let board = &self.app.board;
         let service = self.service;
         let glyphs = self.ctx.glyphs;
@@ -267,6 +313,19 @@ impl<'a> RowCells<'a> {
             .into_iter()
             .flat_map(|_| instances::service_instances(self.ctx.view, service.name.as_str()));
         let new: Vec<_> = all.filter(is_here).filter(|it| it.version == service.version).collect();
+        if new.is_empty() && level == Severity::Ok {
+            let (word, short) = if service.verdict.word == VerdictWord::Finished {
+                ("finished", "done")
+            } else {
+                ("running", "up")
+            };
+            let (doubt, role) = if self.ctx.certain { ("", TextRole::Ok) } else { ("?", TextRole::Inferred) };
+            let text = format!("{} {word}{doubt}", cell.count);
+            return CellLabel::new(
+                if text.len() <= room { text } else { format!("{} {short}{doubt}", cell.count) },
+                role,
+            );
+        }
         if new.is_empty() {
             return CellLabel::new(
                 format!("{} {}", level_glyph(level, glyphs), cell.count),
@@ -340,7 +399,7 @@ impl<'a> RowCells<'a> {
             standbys.filter(|it| it.node == *node).min_by_key(|it| (it.trouble.is_none(), it.taken_at))?;
         let words =
             match oldest.taken_at.map(|at| loss_text::format_span(self.ctx.view.at.duration_since(at))) {
-                Some(age) => [format!("{age} old"), age],
+                Some(age) => [format!("copy {age}"), age],
                 None => ["no copy yet", "none"].map(str::to_owned),
             };
         let (mark, role) = match oldest.trouble {

@@ -1,4 +1,5 @@
-//! Draws the board: below the nodes, a row for each service or fold with its priority, its count and its last hour.
+//! Draws the board: below the nodes, a row for each service or fold with its priority, its count, its figures and its
+//! last hour.
 
 use quorate_model::spec::Priority;
 use quorate_paint::format;
@@ -19,6 +20,7 @@ use crate::popup_state::dialog::BoardMove;
 use crate::rows::{CellContext, TableRow, level_glyph, level_role, services};
 use crate::table_model::TableModel;
 use crate::widgets::board_cells::RowCells;
+use crate::widgets::board_figures::RowFigures;
 use crate::widgets::board_head::{BoardHead, column_area, hour_area, mark_cursor};
 use crate::widgets::table::{describe_table, pad_text};
 
@@ -41,7 +43,8 @@ struct RowTitle<'a> {
     priority: Priority,
     healthy: u32,
     wanted: u32,
-    note: (String, TextRole),
+    /// Set unless the row is simply healthy.
+    state: Option<(String, TextRole)>,
 }
 
 fn health_mark(level: Option<Severity>, glyphs: Glyphs) -> (&'static str, TextRole) {
@@ -120,7 +123,7 @@ impl BoardGrid<'_> {
     }
 
     /// Draws the title of a row, and returns the area of its sign and name.
-    fn draw_title(&self, canvas: &mut Canvas<'_>, row: Rect, title: RowTitle<'_>) -> Rect {
+    fn draw_title(&self, canvas: &mut Canvas<'_>, row: Rect, at: usize, title: RowTitle<'_>) -> Rect {
         let board = &self.app.board;
         let cut = canvas.glyphs().cut;
         let priority = services::short_priority(title.priority);
@@ -139,8 +142,19 @@ impl BoardGrid<'_> {
         ];
         let left = split_left(row, board.column_start(0).saturating_sub(1), 0).0;
         canvas.draw_line(left, 0, &Line::from(spans));
-        let note = split_left(left, board.column_start(0).saturating_sub(board.note_width + 1), 0).1;
-        canvas.draw_text(note, 0, &format::clean(&title.note.0), title.note.1);
+        if self.head().shows_facts() {
+            let is_member = self.table.find_group_above(at).is_some();
+            let figures = RowFigures {
+                app: self.app,
+                ctx: self.ctx,
+                row: &self.table.rows[at],
+                is_member,
+                state: title.state,
+            };
+            figures.draw(canvas, row);
+        } else if let Some((word, role)) = title.state {
+            canvas.draw_text(split_left(left, board.facts_start(), 0).1, 0, &word, role);
+        }
         split_left(split_left(left, 1, 0).1, board.name_width + 2, 0).0
     }
 
@@ -164,9 +178,9 @@ impl BoardGrid<'_> {
             priority: service.priority,
             healthy: service.replicas.healthy,
             wanted: service.replicas.wanted,
-            note: self.write_note(service),
+            state: self.word_state(service),
         };
-        let name = self.draw_title(canvas, row, title);
+        let name = self.draw_title(canvas, row, at, title);
         if is_current && self.app.board.cursor_column().is_none() {
             mark_cursor(canvas, name);
         }
@@ -215,7 +229,9 @@ impl BoardGrid<'_> {
         is_current: bool,
     ) {
         let board = &self.app.board;
-        let cells = RowCells::new(self.app, self.ctx, service, self.moving);
+        let mut cells = RowCells::new(self.app, self.ctx, service, self.moving);
+        cells.is_running_stack = matches!(&self.table.rows[at], TableRow::Fold(fold) if fold.healthy > 0);
+        cells.cursor_column = board.cursor_column().filter(|_| is_current);
         for (column, BoardColumn { nodes, .. }) in board.columns.iter().enumerate() {
             let mut rest = column_area(board, row, column);
             let labels = cells.list_labels(column, rest.width);
@@ -259,29 +275,19 @@ impl BoardGrid<'_> {
         }
     }
 
-    /// Returns the state of a service that is not simply healthy, or else what ties it to nodes or other services.
-    fn write_note(&self, service: &ServiceView) -> (String, TextRole) {
+    /// Returns the state of a service that is not simply healthy.
+    fn word_state(&self, service: &ServiceView) -> Option<(String, TextRole)> {
         let level = service.verdict.level;
-        if self.app.board.note_width == 0 {
-            return (String::new(), TextRole::Dim);
+        if level == Severity::Ok && service.replicas.running > 0 {
+            return None;
         }
-        if level > Severity::Ok || service.replicas.running == 0 {
-            let word = match &service.verdict.word {
-                VerdictWord::Healthy if explain_failed_deploy(self.ctx.view, service).is_some() => "reverted",
-                _ if services::is_seen_running(service, self.ctx) => "running",
-                word => word.as_str(),
-            };
-            return (word.to_owned(), level_role(level.max(Severity::Notice)));
-        }
-        let relations = quorate_status::relation_text::list_relations(&service.relations);
-        let note = match relations.first() {
-            // A service of a stack needs its owner, which the row above it already tells.
-            _ if service.spec.stack_owner().is_some() => String::new(),
-            Some((label, names)) => format!("{label} {names}"),
-            None if service.exclusive => "exclusive".to_owned(),
-            None => String::new(),
+        let word = match &service.verdict.word {
+            VerdictWord::Healthy if explain_failed_deploy(self.ctx.view, service).is_some() => "reverted",
+            VerdictWord::Healthy => return None,
+            _ if services::is_seen_running(service, self.ctx) => "running",
+            word => word.as_str(),
         };
-        (note, TextRole::Dim)
+        Some((format::clean(word), level_role(level.max(Severity::Notice))))
     }
 
     fn draw_trouble(
@@ -326,12 +332,13 @@ impl BoardGrid<'_> {
             priority: fold.highest_priority(),
             healthy: fold.healthy,
             wanted: fold.wanted,
-            note: match &group.owner {
-                Some(owner) if owner.verdict.level > Severity::Ok => self.write_note(owner),
-                Some(_) | None => (format::count_noun(fold.services.len(), "service"), TextRole::Dim),
-            },
+            state: group
+                .owner
+                .as_ref()
+                .filter(|owner| owner.verdict.level > Severity::Ok)
+                .and_then(|owner| self.word_state(owner)),
         };
-        let name = self.draw_title(canvas, row, title);
+        let name = self.draw_title(canvas, row, place.0, title);
         if is_current && (group.owner.is_none() || board.cursor_column().is_none()) {
             mark_cursor(canvas, name);
         }
@@ -366,7 +373,19 @@ impl BoardGrid<'_> {
                 _ if board.is_lost_column(column) => {
                     canvas.draw_text(area, 0, &format!("({count})"), TextRole::Dim);
                 }
-                _ => canvas.draw_text(area, 0, &count.to_string(), role),
+                _ => {
+                    let words = if role == TextRole::Ok {
+                        format!("{count} running")
+                    } else {
+                        format::count_noun(count, "service")
+                    };
+                    canvas.draw_text(
+                        area,
+                        0,
+                        format::first_fitting(&[words, count.to_string()], area.width),
+                        role,
+                    );
+                }
             }
         }
     }

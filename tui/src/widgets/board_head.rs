@@ -1,4 +1,6 @@
-//! Draws the head of the board: each node with its state, its load, and what its death would lead to.
+//! Draws the head of the board: each node with its state, its load, its disk, and what its death would lead to.
+
+use std::cmp::Reverse;
 
 use quorate_paint::format;
 use quorate_paint::format::first_fitting;
@@ -15,8 +17,10 @@ use crate::board::{Board, BoardColumn, CELL_GAP, HOUR_WIDTH};
 use crate::canvas::{Canvas, ClickTarget};
 use crate::location::BoardCursor;
 use crate::loss_text;
+use crate::morning_text::{find_disk, word_disk};
 use crate::rows::{CellContext, TableRow, level_glyph, level_role, nodes};
 use crate::table_model::TableId;
+use crate::widgets::board_figures;
 
 /// The tops that a graph of cpu may have, in percent. The lowest that fits every node is used, so that a small load has
 /// a shape too.
@@ -25,8 +29,13 @@ const CPU_SCALES: [u64; 4] = [10, 25, 50, 100];
 const MIN_UNSCALED_TOP: u64 = 25;
 /// The screen height from which a line separates the head from the services.
 const RULED_HEIGHT: u16 = 30;
+/// The screen height from which the disks and the titles of the figures have rows.
+const MORNING_HEIGHT: u16 = 20;
+/// `disk, full in` and the gap.
+const CAPTION_WIDTH: u16 = 15;
 /// The dot before the name of a node, and a space.
 const DOT_WIDTH: usize = 2;
+const NEARLY_FULL_PERCENT: u8 = 90;
 /// A space and `LOST`.
 const CONDITION_WIDTH: usize = 5;
 
@@ -59,7 +68,48 @@ pub(crate) struct BoardHead<'a> {
 
 impl BoardHead<'_> {
     pub fn height(&self) -> u16 {
-        self.count_name_rows() + 1 + self.graph_rows + u16::from(self.app.size.1 >= RULED_HEIGHT)
+        let has_line = self.app.size.1 >= RULED_HEIGHT || self.shows_facts();
+        self.count_name_rows() + self.graph_rows + u16::from(self.has_spare_rows()) + 1 + u16::from(has_line)
+    }
+
+    fn has_spare_rows(&self) -> bool {
+        !self.app.board.is_troubled && self.app.size.1 >= MORNING_HEIGHT
+    }
+
+    /// True if there are figures, and a row for their titles.
+    pub fn shows_facts(&self) -> bool {
+        !self.app.board.facts.shown.is_empty() && (self.has_spare_rows() || self.app.size.1 >= RULED_HEIGHT)
+    }
+
+    /// Names a row of the head, next to the first node.
+    fn draw_caption(&self, canvas: &mut Canvas<'_>, row: Rect, text: &str) {
+        let indent = self.app.board.column_start(0).saturating_sub(CAPTION_WIDTH);
+        canvas.draw_text(split_left(row, indent, 0).1, 0, text, TextRole::Dim);
+    }
+
+    /// A group of nodes shows a disk that is nearly full, or else the one that fills first, or else the fullest.
+    fn draw_disks(&self, canvas: &mut Canvas<'_>, row: Rect, members: &[Vec<&NodeView>]) {
+        if row.is_empty() {
+            return;
+        }
+        let mut has_forecast = false;
+        for (at, nodes) in members.iter().enumerate() {
+            let heard = nodes.iter().filter(|node| node.state < NodeState::Lost);
+            let worst =
+                heard.filter_map(|node| find_disk(node, &self.app.outlook.morning)).max_by_key(|disk| {
+                    (
+                        disk.used_percent >= NEARLY_FULL_PERCENT,
+                        disk.full_in_ms.map(Reverse),
+                        disk.used_percent,
+                    )
+                });
+            let Some((texts, role)) = worst.map(word_disk) else { continue };
+            has_forecast |= texts.len() > 1;
+            let area = column_area(&self.app.board, row, at);
+            let role = if self.ctx.certain { role } else { TextRole::Inferred };
+            canvas.draw_text(area, 0, first_fitting(&texts, area.width), role);
+        }
+        self.draw_caption(canvas, row, if has_forecast { "disk, full in" } else { "disk" });
     }
 
     /// Long names take two rows, unless they fit one in full, or with a condition once their shared words are dropped.
@@ -77,6 +127,7 @@ impl BoardHead<'_> {
         let board = &self.app.board;
         let (names, rest) = split_top(area, self.count_name_rows());
         let (graphs, rest) = split_top(rest, self.graph_rows);
+        let (disks, rest) = split_top(rest, u16::from(self.has_spare_rows()));
         let (losses, line) = split_top(rest, 1);
         let members: Vec<Vec<&NodeView>> = board
             .columns
@@ -84,13 +135,17 @@ impl BoardHead<'_> {
             .map(|column| column.nodes.iter().filter_map(|node| self.app.find_node(node)).collect())
             .collect();
         self.draw_loads(canvas, graphs, &members);
+        self.draw_disks(canvas, disks, &members);
         // A range of names is not lost as a whole, so its column shows its worst node.
         let has_ranges = board.columns.iter().all(|column| column.zone.is_none())
             && board.columns.iter().any(|column| column.nodes.len() > 1);
-        canvas.draw_text(losses, 0, if has_ranges { "  if one dies" } else { "  if it dies" }, TextRole::Dim);
+        self.draw_caption(canvas, losses, if has_ranges { "if one dies" } else { "if it dies" });
         canvas.draw_text(hour_area(board, losses), 0, "last hour", TextRole::Dim);
         let dashes = canvas.glyphs().horizontal.repeat(usize::from(line.width.saturating_sub(3)));
         canvas.draw_text(line, 0, &format!("  {dashes}"), TextRole::Rule);
+        if self.shows_facts() {
+            board_figures::draw_titles(canvas, line, board);
+        }
         for (at, (column, members)) in board.columns.iter().zip(&members).enumerate() {
             let name = column_area(board, names, at);
             match &members[..] {
@@ -194,7 +249,7 @@ impl BoardHead<'_> {
         let peak = cpu.iter().map(LoadGraph::peak_percent).max().unwrap_or(0);
         let cpu_top = CPU_SCALES.into_iter().find(|top| *top >= peak).unwrap_or(100);
         if area.height == 1 {
-            canvas.draw_text(area, 0, "  cpu, memory", TextRole::Dim);
+            self.draw_caption(canvas, area, "cpu, memory");
             for (at, (cpu, memory)) in cpu.into_iter().zip(&memory).enumerate() {
                 self.draw_both_loads(canvas, area, at, cpu, memory, cpu_top);
             }
@@ -202,8 +257,8 @@ impl BoardHead<'_> {
         }
         let memory_rows = if area.height < 6 { 1 } else { area.height / 3 };
         let (upper, lower) = split_top(area, area.height - memory_rows);
-        canvas.draw_text(upper, 0, &format!("  cpu, {}", describe_span(&self.app.outlook)), TextRole::Dim);
-        canvas.draw_text(lower, 0, "  memory", TextRole::Dim);
+        self.draw_caption(canvas, upper, &format!("cpu, {}", describe_span(&self.app.outlook)));
+        self.draw_caption(canvas, lower, "memory");
         self.draw_graphs(canvas, upper, &cpu, cpu_top);
         self.draw_graphs(canvas, lower, &memory, 100);
     }

@@ -17,17 +17,65 @@ use crate::commands::UiCommand;
 use crate::folds::ServiceFold;
 use crate::log_lines::ShownLine;
 use crate::log_pane::LogPane;
+use crate::morning_text::RowMorning;
 use crate::queries::MAX_SUMMED;
 use crate::rows::{CellContext, RowSubject, TableRow, level_role, nodes};
 use crate::selection_text::{self, Sentences};
 use crate::widgets::explanation::{answer_lines, next_step_lines, push_section};
+use crate::widgets::trend_pane;
 
 /// The width from which graphs or a spec are shown beside the text.
 const TWO_COLUMN_WIDTH: u16 = 110;
 /// The height from which a narrow pane has room for graphs below the text.
 const STACKED_HEIGHT: u16 = 7;
+/// The height from which there is room for charts above the details.
+pub(crate) const CHARTED_HEIGHT: u16 = 11;
+const HEIGHT_BELOW_CHARTS: u16 = 5;
+/// What the rule above the charts needs beside its title.
+const SPANS_WIDTH: u16 = 26;
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, ctx: &CellContext<'_>) {
+    draw_pane(canvas, area, app, ctx, false);
+}
+
+/// Names the selection on the board with its site, such as `shop: https://shop.example, certificate for 61 days`.
+fn title_site(app: &App, ctx: &CellContext<'_>, width: u16) -> Option<String> {
+    let row = app.current_row().filter(|_| app.is_on_board() && !app.board.cursor.is_on_node)?;
+    let sites = RowMorning::of(row, &app.outlook.morning).word_site(ctx.view.at);
+    let titles: Vec<String> = sites.iter().map(|site| format!("{}: {site}", name_selection(app))).collect();
+    (!titles.is_empty()).then(|| format::first_fitting(&titles, width).to_owned())
+}
+
+fn name_selection(app: &App) -> String {
+    match (find_selected_fold(app).and_then(ServiceFold::group), app.subject_under_cursor()) {
+        (Some(group), _) => group.name.to_string(),
+        (None, RowSubject::Node(node)) => node.to_string(),
+        (None, subject) => app
+            .service_under(&subject)
+            .map_or_else(|| "GRAPHS".to_owned(), |service| service.name.to_string()),
+    }
+}
+
+/// Draws the charts of the selection and, unless the side pane has them, its details.
+pub(crate) fn draw_with_trends(canvas: &mut Canvas<'_>, area: Rect, app: &App, ctx: &CellContext<'_>) {
+    let has_details = app.side_pane_width() == 0;
+    let subject = app.subject_under_cursor();
+    // The charts have no single instances, and the words about a problem matter more than the last day.
+    let needs_details = (matches!(subject, RowSubject::Instance(_)) && find_selected_fold(app).is_none())
+        || app.service_under(&subject).is_some_and(|service| service.verdict.level >= Severity::Warning);
+    if has_details
+        && (needs_details || area.height < CHARTED_HEIGHT || trend_pane::wanted_rows(app).is_none())
+    {
+        return draw(canvas, area, app, ctx);
+    }
+    let (charts, text) = split_bottom(area, if has_details { HEIGHT_BELOW_CHARTS } else { 0 });
+    let title =
+        title_site(app, ctx, area.width.saturating_sub(SPANS_WIDTH)).unwrap_or_else(|| name_selection(app));
+    trend_pane::draw(canvas, charts, app, &title);
+    draw_pane(canvas, text, app, ctx, true);
+}
+
+fn draw_pane(canvas: &mut Canvas<'_>, area: Rect, app: &App, ctx: &CellContext<'_>, is_below_charts: bool) {
     if area.is_empty() {
         return;
     }
@@ -64,7 +112,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, ctx: &CellCon
     };
     let below = split_top(area, 1).1;
     let (text, bars) = match below.height {
-        _ if graphs.is_empty() => split_bottom(below, 0),
+        _ if graphs.is_empty() || is_below_charts => split_bottom(below, 0),
         2.. if below.width >= TWO_COLUMN_WIDTH => split_left(below, below.width * 3 / 5, 0),
         STACKED_HEIGHT.. => split_bottom(below, below.height / 2),
         _ => split_bottom(below, 0),
@@ -86,6 +134,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, ctx: &CellCon
     } else if bars.is_empty() {
         right.clear();
     }
+    let names_site = !is_below_charts && !matches!(subject, RowSubject::Instance(_));
+    let title = title_site(app, ctx, area.width.saturating_sub(6)).filter(|_| names_site).unwrap_or(title);
     canvas.draw_rule(area, &title, &right, false);
     graph::draw_labelled(canvas, indent_area(bars, 2), &graphs);
     canvas.draw_cut_lines(text, &lines, 0);

@@ -1,6 +1,7 @@
 //! Parts that several screens draw.
 
 pub(crate) mod board_cells;
+mod board_figures;
 pub(crate) mod board_grid;
 mod board_head;
 pub(crate) mod decision_pane;

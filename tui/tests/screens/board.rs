@@ -151,7 +151,7 @@ fn the_primary_and_its_address_are_marked_and_a_switchover_is_in_progress() {
     let mut view = with_primary();
     let mut cockpit = Keys::over(view.clone(), 80, 24);
     cockpit.press("j");
-    assert_eq!(locate(&cockpit, "★@ web/1").1, locate(&cockpit, "● n2").1);
+    assert_eq!(locate(&cockpit, "★@ primary").1, locate(&cockpit, "● n2").1);
     assert_shows(&cockpit, &["web/1 is the primary on n2. Both replicas follow, with no lag."]);
     assert!(!cockpit.screen().contains("IN PROGRESS"));
 

@@ -73,7 +73,7 @@ pub fn displaced() -> ClusterView {
 #[test]
 fn a_displaced_instance_is_marked_and_another_copy_takes_its_typed_name() {
     let mut cockpit = Keys::over(displaced(), 80, 24);
-    assert_shows(&cockpit, &["!orders-db/0", "◆ data left"]);
+    assert_shows(&cockpit, &["! running", "◆ data left"]);
     insta::assert_snapshot!("data_choices_80x24", cockpit.press("V").screen());
     insta::assert_snapshot!("data_dialog_80x24", cockpit.press("2").screen());
     assert!(submitted_lines(cockpit.all(&["ctrl-x", "enter", "y", "ctrl-x", "backspace"])).is_empty());
@@ -84,7 +84,7 @@ fn a_displaced_instance_is_marked_and_another_copy_takes_its_typed_name() {
 #[test]
 fn the_board_shows_the_age_of_a_standby_copy_and_marks_one_that_is_too_old() {
     for (age_ms, trouble, label) in
-        [(12_000, None, " ◇ 12 s old"), (420_000, Some("is too old"), "!◇ 7 min old")]
+        [(12_000, None, " ◇ copy 12 s"), (420_000, Some("is too old"), "!◇ copy 7 min")]
     {
         let mut view = displaced();
         let standby = StandbyView {

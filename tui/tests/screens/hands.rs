@@ -69,7 +69,7 @@ fn every_habit_of_leaving_leaves_and_stops_no_node() {
 #[test]
 fn a_click_selects_a_second_opens_and_none_acts() {
     let mut cockpit = Keys::over(healthy(), 160, 40);
-    assert_shows(cockpit.press("click:web/2"), &["›web/2"]);
+    assert_shows(cockpit.press("click:running"), &["›running", "orders-db/0: "]);
     assert_shows(cockpit.all(&["click:3 services", "click:billing"]), &["› ✓ running    billing"]);
     assert_shows(cockpit.press("click:INSTANCES"), &["INSTANCES↓"]);
     assert_shows(cockpit.press("click:billing"), &["SERVICE billing"]);

@@ -15,7 +15,7 @@ use crate::keys::Keys;
 fn the_cursor_goes_over_instances_and_nodes_and_each_is_shown_in_depth() {
     let mut cockpit = Keys::over(healthy(), 120, 35);
     cockpit.all(&["j", "right", "right"]).looks_out(&healthy());
-    assert_shows(&cockpit, &["›web/1", "If n2 dies, web/1 starts on n1 in about 16 s."]);
+    assert_shows(&cockpit, &["›running", "── web/1: ", "If n2 dies, web/1 starts on n1 in about 16 s."]);
     assert_shows(
         cockpit.all(&["k", "k"]),
         &["›● n2", "orders-db/0 starts on n1 in about 16 s, once n2 is fenced"],
@@ -87,7 +87,7 @@ fn many_nodes_are_groups_that_open_down_to_single_ones() {
     let mut cockpit = Keys::over(fixtures::big(40, 200), 120, 35);
     assert_shows(&cockpit, &["zone a (20 nodes)", "zone b (20 nodes)"]);
     assert_shows(cockpit.all(&["right", "enter"]), &["WHERE IT RUNS in zone a", "n0001.."]);
-    assert_shows(cockpit.press("enter"), &["n0001 leader", "›svc-00000/0"]);
+    assert_shows(cockpit.press("enter"), &["n0001 leader", "›running", "── svc-00000/0: "]);
     assert_shows(cockpit.all(&["esc", "esc"]), &["zone b (20 nodes)"]);
 
     let mut outlook = fixtures::outlook(&healthy(), &OutlookQuery::default());
@@ -117,10 +117,19 @@ fn the_board_follows_an_instance_and_shows_its_last_output() {
             cockpit.take(Msg::LogLines { stream, lines, ended: Some(String::new()) });
         }
     }
-    assert_shows(&cockpit, &["›orders-db/0", "runs on n1", "checkpoint complete"]);
+    assert_shows(&cockpit, &["›running", "runs on n1", "checkpoint complete"]);
     let screen = cockpit.screen();
-    let row = screen.lines().find(|line| line.contains("›orders-db/0")).unwrap();
-    assert_eq!(row.matches("orders-db/0").count(), 1);
+    let row = screen.lines().find(|line| line.contains("›running")).unwrap();
+    assert_eq!(row.matches("running").count(), 1);
+}
+
+#[test]
+fn several_instances_are_counted_until_the_cursor_enters_their_cell() {
+    let mut view = healthy();
+    Arc::make_mut(view.instances.get_mut("web/1@1.101").unwrap()).node = Some(node_id("n1"));
+    let mut cockpit = Keys::over(view, 120, 35);
+    assert_shows(cockpit.press("j"), &["2 running"]);
+    assert_shows(cockpit.all(&["right", "right"]), &["web/0›web/1"]);
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod incidents;
 mod keys;
 mod labels;
 mod logs;
+mod morning;
 mod names;
 mod past;
 mod places;
@@ -61,7 +62,7 @@ fn the_overview_without_quorum_is_never_calm() {
     assert!(cockpit.screen().contains("✓ HEALTHY "));
     cockpit.wait(9_000);
     assert!(cockpit.screen().contains("HEALTHY? "), "old data is not called healthy:\n{}", cockpit.screen());
-    assert!(cockpit.screen().contains("web/0?"));
+    assert!(cockpit.screen().contains("running?"));
 }
 
 #[test]

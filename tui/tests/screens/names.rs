@@ -134,7 +134,7 @@ fn read_labels(screen: &str, label_at: usize, sign_at: usize, signs: &[&str]) ->
 /// Returns the text of the two rows above each column of the board, without the sign of the leader.
 fn read_board_heads(screen: &str) -> Vec<String> {
     let rows: Vec<Vec<char>> = screen.lines().skip(6).take(2).map(|line| line.chars().collect()).collect();
-    let forecasts = screen.lines().find(|line| line.starts_with("  if it dies")).expect("the forecasts");
+    let forecasts = screen.lines().find(|line| line.contains("  if it dies")).expect("the forecasts");
     let letters = forecasts.chars().take_while(|letter| *letter != '│').enumerate();
     let starts: Vec<usize> = letters.filter(|(_, letter)| *letter == '?').map(|(at, _)| at).collect();
     let width = starts[1] - starts[0] - 1;

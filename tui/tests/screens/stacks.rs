@@ -41,7 +41,10 @@ fn the_trouble_of_helpers_and_of_several_groups_fits_one_screen() {
 #[test]
 fn the_row_of_a_stack_shows_its_data_folds_and_takes_commands() {
     let mut cockpit = Keys::over(with_real_names(&healthy()), 120, 36);
-    assert_has_row(&cockpit.press("G").all(&["k"; 8]).screen(), &["›", "▾ wiki", "8/8", "◆ data", "◇ 4 s"]);
+    assert_has_row(
+        &cockpit.press("G").all(&["k"; 8]).screen(),
+        &["›", "▾ wiki", "8/8", "◆ running", "◇ ", "4 s"],
+    );
     assert_has_row(&cockpit.all(&["enter", "enter", "G"]).screen(), &["›", "▸ wiki"]);
     assert_eq!(take_opened(cockpit.press("l")).1.len(), 8);
     let request = cockpit.all(&["1", "g", ":", "type:stop wiki", "enter", "type:wiki", "ctrl-x"]).outs.pop();
@@ -56,7 +59,7 @@ fn a_service_with_a_short_label_always_has_its_group_above_it() {
     let mut cockpit = Keys::over(with_real_names(&healthy()), 80, 24);
     for _ in 0..45 {
         let screen = cockpit.press("j").screen();
-        let first_row = screen.lines().skip_while(|line| !line.contains("if it dies")).nth(1).unwrap();
+        let first_row = screen.lines().skip_while(|line| !line.contains("if it dies")).nth(2).unwrap();
         assert!(first_row.contains('▾'), "{screen}");
     }
 }

@@ -69,7 +69,7 @@ fn a_canary_has_its_version_in_the_board_and_is_listed_first() {
     let canary = Arc::make_mut(view.instances.get_mut("web/2@1.102").expect("an instance"));
     (canary.version, canary.restarts) = (Version(2), 1);
     let screen = Keys::over(view, 120, 40).press("j").screen();
-    assert!(screen.contains("! web/2 v2") && !screen.contains("web/1 v"), "{screen}");
+    assert!(screen.contains("! running v2") && screen.matches("running v").count() == 1, "{screen}");
     assert!(
         screen
             .find("web/2 is running on n3 in version 2, after 1 restart")
