@@ -49,6 +49,12 @@ impl LocalClock {
         format!("{:02}:{:02}{suffix}", second / 3_600, second / 60 % 60)
     }
 
+    /// `Sat 9`, in at most 6 columns.
+    pub fn day_name(&self, at: WallMs) -> String {
+        let day = self.zone.to_datetime(to_timestamp(at)).date();
+        format!("{} {}", day.strftime("%a"), day.day())
+    }
+
     /// `2026-05-09 14:02:07`, in at most 20 columns.
     pub fn date_time(&self, at: WallMs) -> String {
         let day = self.zone.to_datetime(to_timestamp(at)).date();

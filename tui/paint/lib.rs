@@ -5,6 +5,7 @@
 //! difference between two buffers.
 
 pub mod background;
+pub mod chart;
 pub mod choice_table;
 pub mod chord;
 pub mod clock;
@@ -21,4 +22,5 @@ pub mod program_style;
 pub mod surface;
 pub mod terminal;
 pub mod theme;
+pub mod time_axis;
 pub mod yaml_colours;

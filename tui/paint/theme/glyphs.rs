@@ -44,6 +44,10 @@ pub struct Glyphs {
     pub newest_data: &'static str,
     /// A standby copy, or other older data.
     pub copy: &'static str,
+    /// A release on an axis of time.
+    pub release: &'static str,
+    /// The line of a scale, beside one of its values.
+    pub tick: &'static str,
     /// A cell of a graph, filled by eighths.
     pub levels: [char; 9],
 }
@@ -80,6 +84,8 @@ pub(super) const UNICODE_GLYPHS: Glyphs = Glyphs {
     address: "@",
     newest_data: "◆",
     copy: "◇",
+    release: "▲",
+    tick: "┤",
     levels: [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'],
 };
 
@@ -115,6 +121,8 @@ pub(super) const ASCII_GLYPHS: Glyphs = Glyphs {
     address: "@",
     newest_data: "#",
     copy: "%",
+    release: "^",
+    tick: "+",
     levels: [' ', '_', '_', '-', '-', '=', '=', '#', '#'],
 };
 
@@ -160,6 +168,8 @@ mod tests {
                 glyphs.address,
                 glyphs.newest_data,
                 glyphs.copy,
+                glyphs.release,
+                glyphs.tick,
             ];
             for glyph in all.iter().chain(&glyphs.corners) {
                 assert_eq!(glyph.width(), 1, "{glyph:?}");

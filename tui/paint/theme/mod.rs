@@ -318,6 +318,14 @@ impl Theme {
         colour.map_or_else(Style::new, |colour| Style::new().fg(colour))
     }
 
+    /// Returns the style of a chart's bars at a height in percent. With true colours they fade towards their base.
+    pub fn chart_style(&self, role: TextRole, height: u32) -> Style {
+        let Some(colour) = self.bar_colour(role) else { return Style::new() };
+        let ground = self.style_for(TextRole::Base).bg.filter(|_| self.has_shades());
+        let faded = ground.and_then(|ground| blend_colours(ground, colour, 50 + height.min(100) / 2));
+        Style::new().fg(faded.unwrap_or(colour))
+    }
+
     fn bar_colour(&self, role: TextRole) -> Option<Color> {
         let bright = LIGHT_BARS.into_iter().find(|(bar, _)| self.light && *bar == role);
         match (bright, self.depth) {

@@ -1,0 +1,183 @@
+//! Draws a measure over time as bars, and gives it a round scale. A column shows the highest of its points, so a spike
+//! is visible at every width. Zero is a faint line, and a time without a record is dotted.
+
+use ratatui::layout::Rect;
+
+use crate::graph::share_role;
+use crate::surface::Surface;
+use crate::theme::TextRole;
+use crate::time_axis::TimeAxis;
+
+/// 100 % in the units `Share` and `Usage`.
+pub const WHOLE_SHARE: u64 = 100_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ChartUnit {
+    /// Events in 1,000 seconds.
+    Rate,
+    Milliseconds,
+    /// Thousandths of a percent.
+    Share,
+    /// Thousandths of a percent of something that can run out.
+    Usage,
+    /// Thousandths of a core.
+    Cores,
+    Mebibytes,
+}
+
+impl ChartUnit {
+    /// Such as `34/s`, `480 ms` or `0.12%`.
+    pub fn format_value(self, value: u64) -> String {
+        match self {
+            Self::Rate if value >= 10_000_000 => format!("{}k/s", format_thousandths(value / 1_000)),
+            Self::Rate => format!("{}/s", format_thousandths(value)),
+            Self::Milliseconds if value < 1_000 => format!("{value} ms"),
+            Self::Milliseconds => format!("{} s", format_thousandths(value)),
+            Self::Share => format!("{}%", format_thousandths(value)),
+            Self::Usage => format!("{}%", value / 1_000),
+            Self::Cores => format_thousandths(value),
+            Self::Mebibytes if value < 1_024 => format!("{value}M"),
+            Self::Mebibytes => format!("{}G", format_thousandths(value.saturating_mul(1_000) / 1_024)),
+        }
+    }
+
+    /// Returns a round top for a scale, whose half is round too. Each unit has a least top, so that noise stays flat.
+    pub fn round_top(self, peak: u64) -> u64 {
+        let least = match self {
+            Self::Rate | Self::Cores => 100,
+            Self::Milliseconds => 10,
+            Self::Share => WHOLE_SHARE / 100,
+            Self::Usage => WHOLE_SHARE / 10,
+            Self::Mebibytes => {
+                // Memory is nearly constant, and would be a solid block without room above it.
+                let wanted = peak.saturating_add(peak / 4).max(16);
+                return wanted.checked_next_power_of_two().unwrap_or(wanted);
+            }
+        };
+        let mut tops = (0..18).flat_map(|power| [2, 3, 4, 6, 8, 10].map(|step| step * 10_u64.pow(power)));
+        tops.find(|top| *top >= peak.max(least)).unwrap_or(peak)
+    }
+}
+
+/// Formats with about two significant digits, and without trailing zeros.
+fn format_thousandths(value: u64) -> String {
+    let number = value as f64 / 1_000.0;
+    let decimals: usize = match value {
+        0..10 => 3,
+        10..1_000 => 2,
+        1_000..10_000 => 1,
+        _ => return format!("{number:.0}"),
+    };
+    format!("{number:.decimals$}").trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+#[derive(Debug, Clone)]
+pub struct BarSeries {
+    pub unit: ChartUnit,
+    pub colour: TextRole,
+    /// One for each point of the axis.
+    pub values: Vec<Option<u64>>,
+    /// The value at the upper edge.
+    pub top: u64,
+}
+
+impl BarSeries {
+    pub fn new(unit: ChartUnit, colour: TextRole, values: Vec<Option<u64>>) -> BarSeries {
+        let top = unit.round_top(values.iter().flatten().copied().max().unwrap_or(0));
+        BarSeries { unit, colour, values, top }
+    }
+
+    pub fn value_in_column(&self, axis: &TimeAxis, column: u16) -> Option<u64> {
+        self.values.get(axis.points_in(column))?.iter().flatten().copied().max()
+    }
+
+    /// The last point may have only just begun, so the one before it also counts as current.
+    pub fn newest_value(&self) -> Option<u64> {
+        self.values.iter().rev().take(2).find_map(|value| *value)
+    }
+
+    /// The role of a value: the measure's own colour, unless something is running out.
+    pub fn role_of(&self, value: u64) -> TextRole {
+        match share_role(value / 1_000) {
+            role if self.unit == ChartUnit::Usage && role != TextRole::Base => role,
+            _ => self.colour,
+        }
+    }
+
+    /// Draws the bars. The cells above them keep their content.
+    pub fn draw<T>(&self, canvas: &mut Surface<'_, T>, area: Rect, axis: &TimeAxis) {
+        let area = area.intersection(canvas.buf.area);
+        if area.is_empty() {
+            return;
+        }
+        let glyphs = canvas.glyphs();
+        let faint = canvas.style_for(TextRole::Rule);
+        let top = self.top.max(1);
+        let height = u64::from(area.height);
+        for column in 0..area.width {
+            let x = area.x + column;
+            let base = (x, area.bottom() - 1);
+            match self.value_in_column(axis, column) {
+                None => {
+                    canvas.buf[base].set_symbol(glyphs.dot).set_style(faint);
+                }
+                Some(0) => {
+                    canvas.buf[base].set_char(glyphs.levels[1]).set_style(faint);
+                }
+                Some(value) => {
+                    let eighths = value.min(top).saturating_mul(8 * height).div_ceil(top);
+                    for row in 0..eighths.div_ceil(8) {
+                        let role = self.role_of(value.min(top / height * (row + 1)));
+                        let style = canvas.theme.chart_style(role, (100 * (row + 1) / height) as u32);
+                        let level = glyphs.levels[(eighths - 8 * row).min(8) as usize];
+                        canvas.buf[(x, base.1 - row as u16)].set_char(level).set_style(style);
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::units::WallMs;
+    use ratatui::buffer::Buffer;
+
+    use super::*;
+    use crate::labels::ClusterNames;
+    use crate::theme::{ColorDepth, Theme};
+
+    fn draw_row(values: Vec<Option<u64>>, columns: u16) -> String {
+        let theme = Theme::find_built_in("dark", ColorDepth::TrueColor, true).unwrap();
+        let names = ClusterNames::default();
+        let area = Rect::new(0, 0, columns, 1);
+        let mut buffer = Buffer::empty(area);
+        let axis = TimeAxis { from: WallMs(0), step_ms: 60_000, points: values.len(), columns };
+        let series = BarSeries::new(ChartUnit::Milliseconds, TextRole::Ok, values);
+        series.draw(&mut Surface::<()>::new(&mut buffer, &theme, &names), area, &axis);
+        buffer.content.iter().map(|cell| cell.symbol()).collect()
+    }
+
+    #[test]
+    fn a_spike_keeps_its_height_at_every_width() {
+        for columns in 1..40 {
+            let values = (0..288).map(|at| Some(if at == 101 { 800 } else { 1 })).collect();
+            assert_eq!(draw_row(values, columns).matches('█').count(), 1, "{columns}");
+        }
+    }
+
+    #[test]
+    fn few_points_fill_the_width_and_a_gap_is_not_zero() {
+        assert_eq!(draw_row(vec![Some(0), None, Some(40), Some(80)], 8), "▁▁··▄▄██");
+    }
+
+    #[test]
+    fn scales_are_round_and_have_units() {
+        let top = |unit: ChartUnit, peak| unit.format_value(unit.round_top(peak));
+        assert_eq!(top(ChartUnit::Rate, 34_200), "40/s");
+        assert_eq!(top(ChartUnit::Milliseconds, 1_480), "2 s");
+        assert_eq!(top(ChartUnit::Mebibytes, 610), "1G");
+        assert_eq!(top(ChartUnit::Share, 0), "1%");
+        assert_eq!([0, 3, 120, 9_999].map(format_thousandths), ["0", "0.003", "0.12", "10"]);
+    }
+}
