@@ -2,7 +2,7 @@
 //!
 //! FIXTURE is a fixture of the tests, or a JSON file that `tests/long.sh states` has saved. `ascii` is for a terminal that
 //! knows no other letters, and `theme:NAME` prints true colours. A key is a name such as `3`, `j`, `enter` or `ctrl-s`, or
-//! one of `type:TEXT`, `wait:MS`, `size:WIDTHxHEIGHT` and `foresees`.
+//! one of `type:TEXT`, `wait:MS`, `size:WIDTHxHEIGHT`, `foresees` and `answers`, which answers the queries that are due.
 //!
 //! `real` is a cluster of seven nodes and 40 services with long names, and `real_lost`, `real_drain` and `real_split` are
 //! its incidents.
@@ -46,6 +46,9 @@ fn main() -> Result<(), Box<dyn Error>> {
             Some(("size", size)) => {
                 let (width, height) = parse_size(size)?;
                 cockpit.resize(width, height);
+            }
+            None if key == "answers" => {
+                cockpit.looks_out(&view);
             }
             None if key == "foresees" => {
                 cockpit.foresees(Ok(fixtures::foresight(1_204)));

@@ -31,6 +31,7 @@ pub(crate) fn build_menu(app: &App) -> ActionMenu {
     let own_subject = marked.is_none().then(|| subject.clone());
     let is_offered = |entry: &&CommandEntry| match subject {
         RowSubject::Nothing => WITHOUT_SUBJECT.contains(&entry.cmd),
+        _ if entry.cmd == UiCommand::Graphs => marked.is_none() && app.find_graph_subject(&subject).is_some(),
         _ => entry.any_of & commands::SUBJECTS != 0 && entry.any_of & (ANY | commands::LIST) == 0,
     };
     let own = ALL.iter().filter(is_offered).map(|entry| entry.cmd);
@@ -133,6 +134,7 @@ fn describe_action(app: &App, cmd: UiCommand, subject: Option<&RowSubject>) -> (
         C::CopySummary => row("copy a summary", "status".to_owned()),
         C::Why => row(&format!("explain {name}"), format!("why {name}")),
         C::ShowLogs => row(&format!("follow the log of {name}"), format!("logs {name}")),
+        C::Graphs => row("show its graphs", String::new()),
         C::Promote => row("continue past the canary", format!("rollout promote {service}")),
         C::Pause => row("pause the rollout", format!("rollout pause {service}")),
         C::Resume => row("continue the rollout", format!("rollout resume {service}")),

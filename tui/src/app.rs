@@ -21,6 +21,7 @@ use quorate_view::{
 
 use crate::board::Board;
 use crate::demo_tour::DemoTour;
+use crate::graphs::state::GraphState;
 use crate::keymap::Keymap;
 use crate::location::{Location, Pane, ScreenId};
 use crate::log_pane::LogPane;
@@ -85,6 +86,7 @@ pub struct App {
     pub(crate) awaited_service: Option<ServiceName>,
     pub(crate) outlook: Arc<Outlook>,
     pub(crate) queries: QueryState,
+    pub(crate) graphs: GraphState,
     /// The operator's role, once the cluster has reported it.
     pub(crate) role: Option<Role>,
     /// The subject of the command being started, if that subject was typed or picked from a list.
@@ -189,6 +191,7 @@ impl App {
             awaited_service: None,
             outlook: Arc::default(),
             queries: QueryState::default(),
+            graphs: GraphState::default(),
             role: None,
             named_subject: None,
             last_shell_line: String::new(),
@@ -428,7 +431,7 @@ impl App {
             }
             ScreenId::Jobs => return vec![Pane::Table(TableId::Jobs), Pane::Table(TableId::OpenRuns)],
             ScreenId::Job(_) => return vec![Pane::Table(TableId::JobRuns)],
-            ScreenId::Raft => return vec![Pane::Facts],
+            ScreenId::Raft | ScreenId::Graphs => return vec![Pane::Facts],
             // Likewise for the panes that the incident layout omits on a small screen.
             ScreenId::Overview if self.is_compact_split() => &[TableId::TopServices, TableId::Timeline],
             ScreenId::Overview if self.size.1 < ROOMY_HEIGHT => &[TableId::Countdowns, TableId::Timeline],

@@ -3,6 +3,7 @@
 use quorate_model::units::WallMs;
 use quorate_paint::chord::Chord;
 use quorate_paint::surface::Surface;
+use quorate_trends::TrendSpan;
 
 use crate::commands::UiCommand;
 use crate::location::BoardCursor;
@@ -29,6 +30,9 @@ pub(crate) enum ClickTarget {
     },
     Column(TableId, usize),
     Time(WallMs),
+    /// A time in a chart.
+    Moment(WallMs),
+    Span(TrendSpan),
     /// A line of the list in the topmost popup.
     Choice(usize),
 }

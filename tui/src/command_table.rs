@@ -3,7 +3,7 @@
 use quorate_model::access::Act;
 
 use crate::commands::{
-    ANY, BLOCKED, CommandEntry, Confirmation, DEMO, GROUP, INCIDENT, INSTANCE, JOB, LIST, LOG, NODE,
+    ANY, BLOCKED, CHARTS, CommandEntry, Confirmation, DEMO, GROUP, INCIDENT, INSTANCE, JOB, LIST, LOG, NODE,
     OPERATION, PANES, PAST, SERVICE, SIM, SUBJECTS,
 };
 
@@ -66,6 +66,16 @@ const fn past_command(
     help: &'static str,
 ) -> CommandEntry {
     CommandEntry { all_of: PAST, none_of: SIM, ..view_command(name, keys, ANY, short, help) }
+}
+
+/// A command of the graphs screen. Home has charts too, but there a list has the focus.
+const fn graph_command(
+    name: &'static str,
+    keys: &'static [&'static str],
+    short: &'static str,
+    help: &'static str,
+) -> CommandEntry {
+    CommandEntry { none_of: SIM | LIST, ..view_command(name, keys, CHARTS, short, help) }
 }
 
 const fn rollout_command(
@@ -142,8 +152,8 @@ commands! {
     PreviousPane: Look => view_command("previous-pane", &["backtab"], PANES, "", "to the pane before"),
     Down: Look => view_command("down", &["j", "down"], ANY, "", "one row down"),
     Up: Look => view_command("up", &["k", "up"], ANY, "", "one row up"),
-    Left: Look => view_command("left", &["left", "h", "H"], LIST | LOG, "", "one cell or column to the left"),
-    Right: Look => view_command("right", &["right", "L"], LIST | LOG, "", "one cell or column to the right"),
+    Left: Look => view_command("left", &["left", "h", "H"], LIST | LOG | CHARTS, "", "one cell or column to the left"),
+    Right: Look => view_command("right", &["right", "L"], LIST | LOG | CHARTS, "", "one cell or column to the right"),
     PageDown: Look => view_command("page-down", &["ctrl-d", "pagedown", "ctrl-f"], ANY, "", "half a screen down"),
     PageUp: Look => view_command("page-up", &["ctrl-u", "pageup", "ctrl-b"], ANY, "", "half a screen up"),
     Top: Look => view_command("top", &["g", "home"], ANY, "", "to the first row"),
@@ -156,6 +166,14 @@ commands! {
         "why it runs, stops or waits, and what is next"),
     ShowLogs: Look => view_command("show-logs", &["l"], SERVICE | JOB | INSTANCE | INCIDENT | GROUP, "logs",
         "follow the output of this service, instance or stack"),
+    Graphs: Look => CommandEntry { none_of: SIM, ..view_command("graphs", &["v"], ANY | NODE | SERVICE | INSTANCE, "graphs",
+        "show a week of traffic and load, with the releases") },
+    NextSpan: Look => CommandEntry { none_of: SIM, ..view_command("span", &["t"], CHARTS, "span",
+        "switch the graphs between an hour, a day and a week") },
+    PreviousMark: Look => graph_command("previous-mark", &[","], "previous mark", "go to the previous release or incident"),
+    NextMark: Look => graph_command("next-mark", &["."], "next", "go to the next release or incident"),
+    MomentLogs: Look => graph_command("moment-logs", &["l", "enter"], "logs", "open the log at the time of the cursor"),
+    CompareHosts: Look => graph_command("compare-hosts", &["tab"], "hosts", "compare all hosts, or return from that page"),
     RunJob: ChangeServices => job_command("run-job", &["r"], "run", "run this job now"),
     PauseJob: ChangeServices => job_command("pause-job", &["Z"], "pause", "pause the schedule; active runs continue"),
     ResumeJob: ChangeServices => job_command("resume-job", &["C"], "resume", "resume the schedule"),

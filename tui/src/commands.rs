@@ -38,6 +38,8 @@ pub(crate) const JOB: u16 = 4_096;
 pub(crate) const INCIDENT: u16 = 8_192;
 /// The row of a group or stack is selected.
 pub(crate) const GROUP: u16 = 16_384;
+/// The graphs screen, or home unless a node is selected.
+pub(crate) const CHARTS: u16 = 32_768;
 /// The kinds of things that can be selected.
 pub(crate) const SUBJECTS: u16 = NODE | SERVICE | INSTANCE | OPERATION | JOB;
 

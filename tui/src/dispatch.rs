@@ -7,12 +7,13 @@ use quorate_view::{NodeState, Severity};
 
 use crate::action_menu::{build_menu, opens_directly};
 use crate::actions::cluster::{ask_cancel, ask_quit, ask_silence, leave_cockpit};
-use crate::actions::logs::{save_log, search_logs, show_logs};
+use crate::actions::logs::{save_log, search_logs, show_logs, show_moment_logs};
 use crate::actions::{data, jobs, nodes, places, primaries, services, shell, versions};
 use crate::alerts::alert_picker;
 use crate::app::App;
 use crate::command_table::ALL;
 use crate::commands::UiCommand;
+use crate::graphs::steering;
 use crate::location::{Pane, ScreenId};
 use crate::log_lines::SearchDirection;
 use crate::msg::{CockpitRequest, DemoAction, SimAction};
@@ -40,6 +41,8 @@ pub(crate) fn run_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<Cockp
         app.show_notice(Severity::Warning, format!("cannot {}: {why}", entry.typed_name()));
     } else if entry.needs_node() && app.named_subject.is_none() && (!is_available || is_on_link) {
         return ask_for_subject(app, cmd);
+    } else if steering::move_in_graphs(app, cmd) {
+        return Vec::new();
     } else if is_available {
         return dispatch_command(app, cmd, by);
     } else {
@@ -110,6 +113,7 @@ pub(crate) fn describe_needed_subject(cmd: UiCommand) -> String {
         (commands::SERVICE, "on a service"),
         (commands::OPERATION, "on an operation"),
         (commands::LOG, "in a log"),
+        (commands::CHARTS, "in the graphs"),
         (commands::PAST, "in the past"),
         (commands::ANY, "in the present"),
     ];
@@ -232,6 +236,13 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::SimForward => return vec![CockpitRequest::ControlSimulation(SimAction::Forward)],
         UiCommand::SimNextNode => return vec![CockpitRequest::ControlSimulation(SimAction::NextNode)],
         UiCommand::ShowLogs => return show_logs(app),
+        UiCommand::Graphs => steering::open_graphs(app),
+        UiCommand::NextSpan => steering::choose_next_span(app),
+        UiCommand::PreviousMark | UiCommand::NextMark => {
+            steering::jump_to_mark(app, cmd == UiCommand::PreviousMark)
+        }
+        UiCommand::MomentLogs => return show_moment_logs(app),
+        UiCommand::CompareHosts => steering::toggle_hosts(app),
         UiCommand::Shell => shell::ask_shell(app, by),
         UiCommand::Follow => app.logs.toggle_following(),
         UiCommand::Search => {

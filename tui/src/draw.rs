@@ -152,6 +152,7 @@ fn draw_body(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView)
         ScreenId::Place(Place::Incidents) => screens::past_incidents::draw(canvas, body, app, view),
         ScreenId::Place(place) => screens::place::draw(canvas, body, app, view, *place),
         ScreenId::Logs => screens::logs::draw(canvas, body, app),
+        ScreenId::Graphs => screens::graphs::draw(canvas, body, app, view),
         ScreenId::Links => screens::links::draw(canvas, body, app, view),
         ScreenId::Fencing => screens::fencing::draw(canvas, body, app, view),
     }

@@ -32,20 +32,31 @@ fn list_usual_commands(screen: &ScreenId, subject: &RowSubject) -> &'static [UiC
         (ScreenId::Place(Place::Incidents), _) => &[C::ShowLogs, C::CopySummary],
         (ScreenId::Logs | ScreenId::Place(_) | ScreenId::Raft, _) => &[],
         (ScreenId::Links | ScreenId::Events, _) => &[C::Why],
+        (ScreenId::Graphs, _) => &[C::MomentLogs, C::NextSpan, C::CompareHosts, C::PreviousMark, C::NextMark],
         (ScreenId::Fencing, _) => &[C::Why, C::TestFence, C::Fence, C::Attest],
-        (ScreenId::Overview, RowSubject::Service(_) | RowSubject::Instance(_)) => {
-            &[C::Why, C::ShowLogs, C::Deploy, C::Migrate, C::Drain, C::Fence, C::Edit, C::Scale, C::Restart]
-        }
+        (ScreenId::Overview, RowSubject::Service(_) | RowSubject::Instance(_)) => &[
+            C::Why,
+            C::ShowLogs,
+            C::Graphs,
+            C::Deploy,
+            C::Migrate,
+            C::Drain,
+            C::Fence,
+            C::Edit,
+            C::Scale,
+            C::Restart,
+        ],
         (_, RowSubject::Service(_) | RowSubject::Instance(_)) => {
             &[C::Why, C::ShowLogs, C::Deploy, C::Edit, C::Migrate, C::Scale, C::Restart, C::Rollback, C::Stop]
         }
         (_, RowSubject::Node(_)) => {
-            &[C::Why, C::Drain, C::Uncordon, C::Fence, C::Cordon, C::WhatIf, C::Attest]
+            &[C::Why, C::Drain, C::Uncordon, C::Fence, C::Graphs, C::Cordon, C::WhatIf, C::Attest]
         }
         (_, RowSubject::Job(..)) => {
             &[C::Why, C::ShowLogs, C::RunJob, C::Deploy, C::PauseJob, C::ResumeJob, C::CancelRun, C::Edit]
         }
         (_, RowSubject::Operation(_)) => &[C::Why, C::Cancel],
+        (ScreenId::Overview, RowSubject::Nothing) => &[C::ShowLogs, C::Graphs, C::Deploy],
         (_, RowSubject::Nothing) => &[C::ShowLogs, C::Deploy],
     }
 }

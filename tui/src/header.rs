@@ -216,6 +216,7 @@ fn find_tab(screen: &ScreenId) -> (UiCommand, Option<&'static str>) {
         ScreenId::Operations => UiCommand::Operations,
         ScreenId::Events => UiCommand::Events,
         ScreenId::Logs => UiCommand::Logs,
+        ScreenId::Graphs => return (UiCommand::Palette, Some("graphs")),
         ScreenId::Links => UiCommand::Links,
         ScreenId::Fencing => UiCommand::Fencing,
         ScreenId::Raft => UiCommand::Raft,

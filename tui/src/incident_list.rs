@@ -37,8 +37,8 @@ fn summarize_downtime(report: &IncidentReport) -> String {
 
 impl App {
     pub(crate) fn ask_for_incidents(&mut self) -> Option<CockpitRequest> {
-        let is_shown =
-            self.view.is_some() && matches!(self.location.screen, ScreenId::Overview | ScreenId::Service(_));
+        let is_shown = self.view.is_some()
+            && matches!(self.location.screen, ScreenId::Overview | ScreenId::Service(_) | ScreenId::Graphs);
         if !is_shown || self.now_ms < self.queries.incidents_due_ms || self.explain_detached().is_some() {
             return None;
         }

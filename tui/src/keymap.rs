@@ -146,7 +146,9 @@ fn parse_sequence(text: &str) -> Option<Vec<Chord>> {
 fn describe_conflict(a: &KeyBinding, b: &KeyBinding) -> Option<String> {
     let meet = a.keys.starts_with(&b.keys) || b.keys.starts_with(&a.keys);
     let same = a.entry.cmd == b.entry.cmd;
-    (meet && !same && a.entry.can_overlap(b.entry)).then(|| {
+    // In the past the key of the graphs shows the next node, and the graphs open by their name.
+    let is_intended = a.entry.cmd == UiCommand::PastNextNode && b.entry.cmd == UiCommand::Graphs;
+    (meet && !same && !is_intended && a.entry.can_overlap(b.entry)).then(|| {
         let keys: Vec<String> = b.keys.iter().map(ToString::to_string).collect();
         format!(
             "{} is bound to both {} and {}; {} wins",

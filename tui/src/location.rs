@@ -16,6 +16,7 @@ pub(crate) enum ScreenId {
     Operations,
     Events,
     Logs,
+    Graphs,
     Links,
     Fencing,
     Raft,

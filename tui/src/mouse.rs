@@ -7,7 +7,9 @@ use ratatui::layout::Position;
 
 use crate::app::App;
 use crate::canvas::ClickTarget;
+use crate::commands::UiCommand;
 use crate::dispatch::{open_selected, run_command};
+use crate::graphs::steering::{choose_span, select_moment};
 use crate::location::Pane;
 use crate::msg::CockpitRequest;
 use crate::table_model::TableId;
@@ -22,6 +24,16 @@ pub(crate) fn on_click(app: &mut App, column: u16, row: u16) -> Vec<CockpitReque
         Some(ClickTarget::Command(cmd)) => return run_command(app, cmd, Chord::ENTER),
         Some(ClickTarget::Choice(at)) => return popups::choose_line(app, at),
         Some(ClickTarget::Time(at)) => return app.go_to_time(at),
+        Some(ClickTarget::Moment(at)) => {
+            if select_moment(app, at) {
+                return run_command(app, UiCommand::MomentLogs, Chord::ENTER);
+            }
+            false
+        }
+        Some(ClickTarget::Span(span)) => {
+            choose_span(app, span);
+            false
+        }
         Some(ClickTarget::Menu(key)) => {
             app.pending_keys.push(key);
             false

@@ -7,6 +7,7 @@ use quorate_model::access::Role;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::units::WallMs;
 use quorate_state::command::Command;
+use quorate_trends::{TrendQuery, Trends};
 use quorate_view::incidents::IncidentList;
 use quorate_view::{ClusterView, HistoryStep, Outlook, OutlookQuery, PastView, Severity};
 
@@ -35,6 +36,12 @@ pub enum Msg {
     Role(Role),
     /// The answer to [`CockpitRequest::Outlook`], or why there is none.
     Outlook(Result<Arc<Outlook>, String>),
+    Trends {
+        /// The number given in [`CockpitRequest::Trends`].
+        id: u64,
+        /// The recorded figures, or why there are none.
+        outcome: Result<Arc<Trends>, String>,
+    },
     /// The answer to [`CockpitRequest::Past`], or why there is none.
     Past(Result<PastView, String>),
     /// A failure that is not the answer to any request.
@@ -229,6 +236,12 @@ pub enum CockpitRequest {
     },
     /// Ask for the history of what is on screen, and for what the loss of each node would lead to.
     Outlook(OutlookQuery),
+    /// Ask for a part of the recorded week.
+    Trends {
+        /// Comes back in [`Msg::Trends`].
+        id: u64,
+        query: TrendQuery,
+    },
     /// Save this state for the next session.
     Remember(CockpitMemory),
     Repaint,

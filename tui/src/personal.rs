@@ -84,12 +84,15 @@ impl App {
             filter: table.filter.clone(),
             sort: table.sort,
         };
-        // Do not save the log screen, because no log will be open at the next start.
+        // Do not save the log or the graphs, because they will have no subject at the next start.
         let mut screens =
             [&self.location].into_iter().chain(self.history.iter().rev()).map(|place| &place.screen);
         let place = SavedPlace {
             cluster: view.cluster.id.clone(),
-            screen: screens.find(|screen| **screen != ScreenId::Logs).cloned().unwrap_or(ScreenId::Overview),
+            screen: screens
+                .find(|screen| !matches!(screen, ScreenId::Logs | ScreenId::Graphs))
+                .cloned()
+                .unwrap_or(ScreenId::Overview),
             board: self.board.cursor.clone(),
             tables: self
                 .tables

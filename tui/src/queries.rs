@@ -132,6 +132,7 @@ impl App {
             due.extend(self.ask_for_content());
             due.extend(self.ask_for_incidents());
         }
+        due.extend(self.ask_for_trends());
         // A filter that is still being typed would have the nodes read again for each letter.
         if self.popups.is_empty() {
             let id = self.next_request_id();
@@ -227,6 +228,7 @@ impl App {
                 }));
             }
             ScreenId::Node(_) | ScreenId::Service(_) | ScreenId::Raft => {}
+            ScreenId::Graphs => query.services.push(self.shown_charts()?.services.first()?.clone()),
             _ if query.nodes.is_empty() || self.popups.is_empty() => return None,
             _ => {}
         }

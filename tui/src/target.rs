@@ -73,7 +73,10 @@ impl App {
     pub(crate) fn explain_denial(&self, cmd: UiCommand) -> Option<String> {
         let needed = cmd.required_act().required_role();
         let needs_present = needed != Role::Viewer
-            || matches!(cmd, UiCommand::WhatIf | UiCommand::ShowLogs | UiCommand::Logs);
+            || matches!(
+                cmd,
+                UiCommand::WhatIf | UiCommand::ShowLogs | UiCommand::MomentLogs | UiCommand::Logs
+            );
         if self.past.is_some() && needs_present {
             return Some("this is the past".to_owned());
         }
@@ -130,6 +133,10 @@ impl App {
         }
         if self.selected_group().is_some() {
             context |= commands::GROUP;
+        }
+        // On a node of home, the key of the span tests the fence devices.
+        if self.location.screen == ScreenId::Graphs || (self.is_home() && context & commands::NODE == 0) {
+            context |= commands::CHARTS;
         }
         if self.screen_panes().len() > 1 {
             context |= commands::PANES;

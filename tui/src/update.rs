@@ -49,6 +49,7 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
         }
         Msg::Past(outcome) => return app.receive_past(outcome),
         Msg::Outlook(outcome) => app.receive_outlook(outcome),
+        Msg::Trends { id, outcome } => app.receive_trends(id, outcome),
         Msg::Connection(connection) => app.connection = connection,
         Msg::Banner(line) => app.banner = line,
         Msg::LogLines { stream, lines, ended } if app.logs.stream == Some(stream) => {

@@ -19,6 +19,8 @@ use crate::target::name_run_output;
 const TAIL_LINES: usize = 1_000;
 /// Enough for one service to fill a screen.
 const MIN_TAIL_LINES: usize = 100;
+/// The most services whose output the graphs of hosts open together.
+const MAX_HOST_SERVICES: usize = 64;
 
 /// Opens the log of the selection.
 pub(crate) fn show_logs(app: &mut App) -> Vec<CockpitRequest> {
@@ -88,6 +90,24 @@ fn show_incident_logs(app: &mut App, report: &IncidentReport) -> Vec<CockpitRequ
     let requests = show_services(app, &affected);
     if !requests.is_empty() {
         app.logs.jump_to(report.span.from);
+    }
+    requests
+}
+
+/// Opens the log of the graphs' subject at the time of their cursor. A host stands for the services that it runs now.
+pub(crate) fn show_moment_logs(app: &mut App) -> Vec<CockpitRequest> {
+    let page = app.graphs.page.clone();
+    let services = app.view.iter().flat_map(|view| view.services.values());
+    let writers = services.filter(|service| page.includes(service) && !service.is_helper());
+    let targets: Vec<String> = writers.map(|service| service.name.to_string()).collect();
+    if page.is_about_hosts() && targets.len() > MAX_HOST_SERVICES {
+        app.show_notice(Severity::Notice, "too many services run here for one log; go to a project first");
+        return Vec::new();
+    }
+    let prefix = if page.is_about_hosts() { "the services of " } else { "" };
+    let requests = open_logs(app, &format!("{prefix}{}", page.name()), targets);
+    if let Some(at) = app.graphs.cursor.filter(|_| !requests.is_empty()) {
+        app.logs.jump_to(at);
     }
     requests
 }

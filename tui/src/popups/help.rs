@@ -145,12 +145,13 @@ fn column_lines(
 }
 
 /// The headings of the full list, each with the context flags that stand for it.
-const TOPICS: [(&str, u16); 10] = [
+const TOPICS: [(&str, u16); 11] = [
     ("LOGS", LOG),
     ("SIMULATION", SIM),
     ("SERVICES AND INSTANCES", SERVICE | INSTANCE),
     ("NODES", NODE),
     ("JOBS", JOB),
+    ("GRAPHS", commands::CHARTS),
     ("SCREENS", 0),
     ("THE PAST", PAST),
     ("MOVING AROUND AND LISTS", LIST),
@@ -163,6 +164,7 @@ fn topic_of(entry: &CommandEntry) -> u16 {
     match entry.cmd {
         _ if entry.all_of != 0 => entry.all_of,
         C::PastBack | C::PastJumpBack | C::PastIncident => PAST,
+        cmd if cmd == C::Graphs || entry.any_of == commands::CHARTS => commands::CHARTS,
         C::Down
         | C::Up
         | C::PageDown

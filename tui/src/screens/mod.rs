@@ -1,6 +1,7 @@
 //! The screens, one file each. Drawing is pure: a screen reads the cockpit's state and writes cells.
 
 pub(crate) mod fencing;
+pub(crate) mod graphs;
 pub(crate) mod home;
 pub(crate) mod incident;
 pub(crate) mod jobs;

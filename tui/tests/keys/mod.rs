@@ -67,11 +67,14 @@ impl Keys {
         self
     }
 
-    /// Answers the request for an outlook, if one is due.
+    /// Answers the requests for an outlook and for trends that are due.
     pub fn looks_out(&mut self, view: &ClusterView) -> &mut Keys {
         for request in self.app.take_queries() {
             if let CockpitRequest::Outlook(query) = request {
                 self.take(Msg::Outlook(Ok(Arc::new(crate::fixtures::outlook(view, &query)))));
+            } else if let CockpitRequest::Trends { id, query } = request {
+                let trends = crate::fixtures::answer_trends(&query, view.at);
+                self.take(Msg::Trends { id, outcome: Ok(Arc::new(trends)) });
             }
         }
         self

@@ -9,6 +9,7 @@ mod drawn;
 #[path = "../fixtures/mod.rs"]
 mod fixtures;
 mod frame;
+mod graphs;
 mod hands;
 mod hints;
 mod home;
