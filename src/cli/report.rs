@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use quorate_cockpit::change_words::{change_lines, word_changes};
 use quorate_cockpit::command_line::with_cockpit;
-use quorate_model::ids::ServiceName;
 use quorate_model::text::clean_line;
 use quorate_proto as proto;
 use quorate_proto::PlanResponse;
@@ -14,12 +14,8 @@ use serde_json::{Value, json};
 use crate::choices::{add_decisions, format_decisions};
 use crate::client::ApiClient;
 use crate::output_format::{OutputFormat, print, print_json};
-use crate::releases::compose_words::word_changes;
 use crate::wait;
 use crate::wait::{WaitArgs, WaitGoal};
-
-/// The changes of a service are printed on one line if they fit in this many characters.
-const MAX_LINE: usize = 110;
 
 /// The result of a write, as text and as JSON.
 pub(super) struct WriteReport<'a> {
@@ -181,40 +177,6 @@ pub(super) fn change_json(change: &proto::FieldChange) -> Value {
     })
 }
 
-/// Formats changes as `web: replicas 3 -> 1, environment RELEASE 1 -> 2`, or one per line if that gets too long.
-pub(super) fn change_lines(changes: &[proto::FieldChange]) -> Vec<String> {
-    let mut lines = Vec::new();
-    for of_service in changes.chunk_by(|one, other| one.service == other.service) {
-        let texts: Vec<String> = of_service.iter().map(describe_change).collect();
-        let name = &of_service[0].service;
-        let line = format!("{name}: {}", texts.join(", "));
-        if line.chars().count() <= MAX_LINE || texts.len() == 1 {
-            lines.push(line);
-        } else {
-            lines.extend(texts.iter().map(|text| format!("{name}: {text}")));
-        }
-    }
-    lines
-}
-
-fn describe_change(change: &proto::FieldChange) -> String {
-    // The idle process that holds a stack's volumes is nothing that its operator has asked for.
-    if change.path == "service"
-        && change.old.is_empty()
-        && ServiceName::find_stack_in(&change.service).is_some()
-    {
-        return "new".to_owned();
-    }
-    if change.path == "service" && change.new.is_empty() {
-        return "removed; its data are kept".to_owned();
-    }
-    let text = change.to_text();
-    if change.by_hand && change.path == "replicas" {
-        return format!("{text} (scaled to {} by hand; --keep-replicas keeps that number)", change.old);
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -243,7 +205,7 @@ mod tests {
                 "job: starts again, label team shop (new), environment OLD yes (removed)",
             ]
         );
-        let long = "x".repeat(MAX_LINE);
+        let long = "x".repeat(200);
         let changes = [change("web", "spec.command", "a", &long), change("web", "priority", "low", "high")];
         assert_eq!(change_lines(&changes).len(), 2);
     }

@@ -7,6 +7,7 @@
 //! ```
 
 pub mod attach;
+pub mod change_words;
 mod command_calls;
 pub mod command_line;
 pub mod contexts;
@@ -21,6 +22,7 @@ pub mod node_channel;
 mod places;
 mod plan_preview;
 mod programs;
+mod releases;
 pub mod replay;
 mod requests;
 pub mod saved_addresses;

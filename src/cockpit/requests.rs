@@ -26,6 +26,7 @@ use tonic::{Code, Response, Status};
 use crate::incidents::collect_incidents;
 use crate::node_channel::NodeChannel;
 use crate::plan_preview::{plan_to_fence_forecast, plan_to_preview};
+use crate::releases::fetch_releases;
 use crate::view_stream::{AttachedNode, MAX_VIEW_BYTES};
 use crate::{DemoRequest, command_calls, command_line, desktop, log_pages, log_stream, places, programs};
 
@@ -185,6 +186,14 @@ impl RequestSender {
                 tokio::spawn(async move {
                     let outcome = preview_fence(&attached, &node).await.map_err(|error| error.to_string());
                     feed.send(Msg::FenceForecast { id, outcome });
+                });
+            }
+            CockpitRequest::Releases { id, query } => {
+                self.reads.spawn(async move {
+                    let local = attached.latest_view().is_some_and(|view| !view.standing.quorum);
+                    let fetch = |channel| fetch_releases(channel, query, local);
+                    let answer = ask_node(&attached, ANSWER_TIMEOUT, fetch).await;
+                    feed.send(Msg::Releases { id, outcome: answer.map_err(|error| error.message) });
                 });
             }
             CockpitRequest::TestFence { id, node } => {

@@ -172,6 +172,7 @@ impl SimulationPlayer {
             | CockpitRequest::Repaint
             | CockpitRequest::Suspend
             | CockpitRequest::List(_)
+            | CockpitRequest::Releases { .. }
             | CockpitRequest::Run { .. }
             | CockpitRequest::PreviewProgram { .. }
             | CockpitRequest::LendTerminal(_)

@@ -5,7 +5,7 @@
 //! one of `type:TEXT`, `wait:MS`, `size:WIDTHxHEIGHT`, `foresees` and `answers`, which answers the queries that are due.
 //!
 //! `real` is a cluster of seven nodes and 40 services with long names, and `real_lost`, `real_drain` and `real_split` are
-//! its incidents.
+//! its incidents. On `release_done`, `release_running`, `release_held` and `release_reverted`, press `R`.
 
 #[path = "../tests/fixtures/mod.rs"]
 mod fixtures;
@@ -16,8 +16,10 @@ use std::error::Error;
 use std::sync::Arc;
 
 use fixtures::real_names::with_real_names;
+use fixtures::releases::{answer_releases, with_release};
 use keys::Keys;
 use keys::colours::{format_in_colours, open_in_colours};
+use quorate_state::ReleaseFate;
 use quorate_tui::Msg;
 use quorate_view::{ClusterView, JsonAnswer, Outlook};
 
@@ -55,6 +57,9 @@ fn main() -> Result<(), Box<dyn Error>> {
             }
             _ => {
                 cockpit.all(&[key]);
+                if let Some(fate) = find_fate(fixture) {
+                    answer_releases(&mut cockpit.app, fate);
+                }
             }
         }
     }
@@ -68,6 +73,16 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn parse_size(text: &str) -> Result<(u16, u16), Box<dyn Error>> {
     let (width, height) = text.split_once('x').ok_or(USAGE)?;
     Ok((width.parse()?, height.parse()?))
+}
+
+fn find_fate(fixture: &str) -> Option<ReleaseFate> {
+    match fixture {
+        "release_done" => Some(ReleaseFate::Done),
+        "release_running" => Some(ReleaseFate::Running),
+        "release_held" => Some(ReleaseFate::Held),
+        "release_reverted" => Some(ReleaseFate::TakenBack),
+        _ => None,
+    }
 }
 
 /// A view, and its outlook if a real cluster has given one.
@@ -95,7 +110,7 @@ fn load_fixture(name: &str) -> Result<Fixture, Box<dyn Error>> {
             let (outlook, _) = Outlook::from_json(saved["outlook"].to_string().as_bytes())?;
             return Ok((view, Some(Arc::new(outlook))));
         }
-        _ => return Err(USAGE.into()),
+        _ => with_release(find_fate(name).ok_or(USAGE)?),
     };
     Ok((view, None))
 }

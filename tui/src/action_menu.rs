@@ -35,7 +35,7 @@ pub(crate) fn build_menu(app: &App) -> ActionMenu {
         _ => entry.any_of & commands::SUBJECTS != 0 && entry.any_of & (ANY | commands::LIST) == 0,
     };
     let own = ALL.iter().filter(is_offered).map(|entry| entry.cmd);
-    let mut rows: Vec<MenuRow> = [UiCommand::OpenDetail]
+    let mut rows: Vec<MenuRow> = [UiCommand::OpenDetail, UiCommand::Releases]
         .into_iter()
         .chain(own)
         .filter(|cmd| app.can_run(*cmd) && !is_needless_repair(app, *cmd, &subject))
@@ -87,7 +87,12 @@ fn is_needless_repair(app: &App, cmd: UiCommand, subject: &RowSubject) -> bool {
 fn build_row(app: &App, cmd: UiCommand, subject: Option<RowSubject>) -> MenuRow {
     let (words, arguments) = describe_action(app, cmd, subject.as_ref());
     let shell_line = if arguments.is_empty() { arguments } else { format!("quorate {arguments}") };
-    MenuRow { cmd, subject, keys: app.keymap.keys_for(cmd), words, shell_line }
+    let keys = match cmd {
+        UiCommand::Releases if app.does_rollback_key_browse() => app.keymap.keys_for(UiCommand::Rollback),
+        UiCommand::Rollback if app.does_rollback_key_browse() => Vec::new(),
+        _ => app.keymap.keys_for(cmd),
+    };
+    MenuRow { cmd, subject, keys, words, shell_line }
 }
 
 fn name_subject(app: &App, subject: &RowSubject) -> String {
@@ -161,6 +166,13 @@ fn describe_action(app: &App, cmd: UiCommand, subject: Option<&RowSubject>) -> (
                 None => "KIND",
             };
             row("mute or unmute its alerts", format!("silence {kind}/{service} --for 1h"))
+        }
+        C::Releases => {
+            let whole = subject.and_then(|subject| app.find_releases_for(subject)?.name_whole());
+            row(
+                "list the project's releases",
+                format!("versions {}", whole.map_or(name, |it| it.to_string())),
+            )
         }
         C::Rollback => {
             let selected = subject.and_then(|subject| app.service_under(subject));

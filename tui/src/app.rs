@@ -455,6 +455,7 @@ impl App {
                     Pane::Table(TableId::ServiceEvents),
                 ];
             }
+            ScreenId::Releases(_) => return vec![Pane::Releases, Pane::Facts],
             ScreenId::Operations => &[TableId::Operations],
             ScreenId::Events => &[TableId::Events],
             ScreenId::Links => &[TableId::Links],

@@ -28,6 +28,8 @@ pub(crate) enum ClickTarget {
         at: usize,
         top: usize,
     },
+    /// A row in the list of releases.
+    Release(usize),
     Column(TableId, usize),
     Time(WallMs),
     /// A time in a chart.

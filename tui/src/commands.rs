@@ -161,8 +161,9 @@ mod tests {
         for (at, entry) in ALL.iter().enumerate() {
             let others = &ALL[at + 1..];
             assert!(others.iter().all(|other| other.name != entry.name), "{}", entry.name);
-            // Opening is the first row of the menu of actions, so it needs no key.
-            let has_key = !entry.keys.is_empty() || entry.cmd == UiCommand::OpenDetail;
+            // Opening is the first row of the menu of actions, so it needs no key. Releases share that of the rollback.
+            let has_key =
+                !entry.keys.is_empty() || matches!(entry.cmd, UiCommand::OpenDetail | UiCommand::Releases);
             assert!(has_key && !entry.help.is_empty(), "{}", entry.name);
         }
     }

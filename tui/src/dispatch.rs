@@ -23,6 +23,7 @@ use crate::navigation::{
 use crate::places::Place;
 use crate::popup_state::picker::Picker;
 use crate::popup_state::{Help, Popup, Prompt, PromptKind, WhyPopup};
+use crate::releases::actions::{open_selected_releases, run_on_release};
 use crate::rows::{RowSubject, TableRow};
 use crate::subjects::{list_subjects, subject_picker};
 use crate::typed_command::build_palette;
@@ -34,6 +35,10 @@ pub(crate) fn run_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<Cockp
     let is_on_screen = app.named_subject.is_none() && app.popups.is_empty();
     if is_on_screen && let Some(subject) = app.find_advised_subject(cmd) {
         return run_by_key(app, cmd, Some(subject), by);
+    }
+    // A rollback that is typed or clicked comes with enter, and opens its dialog at once.
+    if cmd == UiCommand::Rollback && is_on_screen && by != Chord::ENTER && app.does_rollback_key_browse() {
+        return run_command(app, UiCommand::Releases, by);
     }
     let is_available = entry.is_available_in(app.command_context());
     let is_on_link = matches!(app.current_row(), Some(TableRow::Link(_))) && app.popups.is_empty();
@@ -125,6 +130,9 @@ pub(crate) fn describe_needed_subject(cmd: UiCommand) -> String {
 }
 
 fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequest> {
+    if let Some(requests) = run_on_release(app, cmd, by) {
+        return requests;
+    }
     match cmd {
         UiCommand::Jobs => go_to_screen(app, ScreenId::Jobs),
         UiCommand::Raft => go_to_screen(app, ScreenId::Raft),
@@ -273,6 +281,14 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         }
         UiCommand::RunJob | UiCommand::PauseJob | UiCommand::ResumeJob | UiCommand::CancelRun => {
             jobs::ask_about_jobs(app, cmd, by);
+        }
+        UiCommand::Releases => {
+            if !open_selected_releases(app) {
+                app.popups.push(Popup::Palette(build_palette(app, TextInput::with_text("releases "))));
+            }
+        }
+        UiCommand::Rollback if app.current_subject() == RowSubject::Nothing => {
+            return ask_for_subject(app, cmd);
         }
         UiCommand::Rollback => versions::pick_version(app, by),
         UiCommand::Restart | UiCommand::Stop | UiCommand::Start | UiCommand::Delete => {

@@ -145,6 +145,7 @@ fn draw_body(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView)
         ScreenId::Node(node) => screens::node::draw(canvas, body, app, view, node),
         ScreenId::Services => screens::lists::draw_services(canvas, body, app, view),
         ScreenId::Service(service) => screens::service::draw(canvas, body, app, view, service),
+        ScreenId::Releases(project) => screens::releases::draw(canvas, body, app, view, project),
         ScreenId::Operations => screens::lists::draw_operations(canvas, body, app, view),
         ScreenId::Events => screens::lists::draw_events(canvas, body, app, view),
         ScreenId::Instances => screens::lists::draw_instances(canvas, body, app, view),

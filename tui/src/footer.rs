@@ -31,6 +31,7 @@ fn list_usual_commands(screen: &ScreenId, subject: &RowSubject) -> &'static [UiC
     match (screen, subject) {
         (ScreenId::Place(Place::Incidents), _) => &[C::ShowLogs, C::CopySummary],
         (ScreenId::Logs | ScreenId::Place(_) | ScreenId::Raft, _) => &[],
+        (ScreenId::Releases(_), _) => &[C::Mark, C::Rollback, C::ShowLogs, C::Deploy],
         (ScreenId::Links | ScreenId::Events, _) => &[C::Why],
         (ScreenId::Graphs, _) => &[C::MomentLogs, C::NextSpan, C::CompareHosts, C::PreviousMark, C::NextMark],
         (ScreenId::Fencing, _) => &[C::Why, C::TestFence, C::Fence, C::Attest],
@@ -67,6 +68,12 @@ fn key_line(canvas: &Canvas<'_>, key: &str, role: TextRole, word: &str) -> Line<
 
 /// Returns a key with its label, unless the command has no key here or this cockpit may never run it.
 fn key_hint(canvas: &Canvas<'_>, app: &App, cmd: UiCommand, context: u16) -> Option<Button> {
+    match cmd {
+        UiCommand::Releases => return releases_hint(canvas, app, context),
+        UiCommand::Rollback if app.does_rollback_key_browse() => return None,
+        UiCommand::Filter | UiCommand::Sort if app.shown_project().is_some() => return None,
+        _ => {}
+    }
     let entry = commands::entry_of(cmd);
     // An event may be about nothing, and a node command asks for its node.
     let context = context | if entry.needs_node() || cmd == UiCommand::Why { commands::NODE } else { 0 };
@@ -81,7 +88,7 @@ fn key_hint(canvas: &Canvas<'_>, app: &App, cmd: UiCommand, context: u16) -> Opt
         UiCommand::Actions if context & commands::INCIDENT != 0 => "replay",
         UiCommand::CopySummary if context & commands::INCIDENT != 0 => "copy report",
         UiCommand::CopySummary => return None,
-        _ => entry.footer_text,
+        _ => app.label_on_release(cmd).unwrap_or(entry.footer_text),
     };
     let asks_for_node = entry.needs_node() && !entry.is_available_in(app.command_context());
     let works = app.can_run(cmd)
@@ -89,6 +96,16 @@ fn key_hint(canvas: &Canvas<'_>, app: &App, cmd: UiCommand, context: u16) -> Opt
         || app.find_advised_subject(cmd).is_some();
     let role = if works { commands::key_role(cmd) } else { TextRole::Dim };
     Some((key_line(canvas, &app.keymap.name_key(cmd), role, label), Some(ClickTarget::Command(cmd))))
+}
+
+/// Returns the key of the rollback where it opens the releases, which every role may do.
+fn releases_hint(canvas: &Canvas<'_>, app: &App, context: u16) -> Option<Button> {
+    let has_key = app.keymap.match_first_binding(UiCommand::Rollback, context)
+        == KeyMatch::Command(UiCommand::Rollback);
+    (has_key && app.does_rollback_key_browse()).then(|| {
+        let line = key_line(canvas, &app.keymap.name_key(UiCommand::Rollback), TextRole::Key, "releases");
+        (line, Some(ClickTarget::Command(UiCommand::Releases)))
+    })
 }
 
 /// Returns the button for the menu that controls the nodes of a demo.
@@ -112,7 +129,7 @@ pub(crate) fn draw_keys(canvas: &mut Canvas<'_>, bar: Rect, app: &App) {
         (is_of_mode && !entry.footer_text.is_empty()) || (is_past && entry.cmd == UiCommand::PastBack)
     });
     let usual = list_usual_commands(&app.location.screen, &app.current_subject());
-    let wanted = [UiCommand::Actions]
+    let wanted = [UiCommand::Actions, UiCommand::Releases]
         .into_iter()
         .chain(of_mode.map(|entry| entry.cmd))
         .chain(usual.iter().copied())

@@ -213,6 +213,7 @@ fn find_tab(screen: &ScreenId) -> (UiCommand, Option<&'static str>) {
         ScreenId::Overview => UiCommand::Overview,
         ScreenId::Nodes | ScreenId::Node(_) => UiCommand::Nodes,
         ScreenId::Services | ScreenId::Service(_) => UiCommand::Services,
+        ScreenId::Releases(_) => return (UiCommand::Palette, Some("releases")),
         ScreenId::Operations => UiCommand::Operations,
         ScreenId::Events => UiCommand::Events,
         ScreenId::Logs => UiCommand::Logs,

@@ -44,6 +44,7 @@ mod popup_state;
 mod popups;
 mod preferences;
 mod queries;
+mod releases;
 mod remedies;
 mod rows;
 mod screens;
@@ -77,6 +78,9 @@ pub use msg::{
 pub use places::{Place, PlaceRow, PlaceValue};
 pub use plain::{PLAIN_LOSSES, PLAIN_SCREENS, plain_text};
 pub use preferences::{OwnCommand, Preferences};
+pub use releases::answers::{
+    FileDiffLine, ListedRelease, ReleaseAnswer, ReleaseComparison, ReleaseList, ReleaseQuery, ReleasedService,
+};
 pub use settings::CockpitSettings;
 pub use update::update;
 

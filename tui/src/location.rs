@@ -1,6 +1,6 @@
 //! The places where the operator can be: a screen, a pane of it, and a cell of the board.
 
-use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::ids::{GroupName, NodeId, ServiceName};
 use serde::{Deserialize, Serialize};
 
 use crate::places::Place;
@@ -13,6 +13,7 @@ pub(crate) enum ScreenId {
     Node(NodeId),
     Services,
     Service(ServiceName),
+    Releases(GroupName),
     Operations,
     Events,
     Logs,
@@ -35,6 +36,7 @@ pub(crate) enum Pane {
     Fences,
     Spec,
     Versions,
+    Releases,
     Log,
 }
 

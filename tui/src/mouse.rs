@@ -38,6 +38,12 @@ pub(crate) fn on_click(app: &mut App, column: u16, row: u16) -> Vec<CockpitReque
             app.pending_keys.push(key);
             false
         }
+        Some(ClickTarget::Release(row)) => {
+            app.queries.releases.select_row(row);
+            app.location.focus = 0;
+            app.location.scroll = 0;
+            false
+        }
         Some(ClickTarget::Column(table, column)) => {
             app.table_mut(table).sort_by_column(Some(column));
             app.refresh_tables();
@@ -70,7 +76,7 @@ pub(crate) fn on_wheel(app: &mut App, is_up: bool) -> Vec<CockpitRequest> {
     if !app.popups.is_empty() {
         return popups::on_key(app, if is_up { KeyCode::Up } else { KeyCode::Down }.into());
     }
-    let rows = if app.focused_table().is_some() { 1 } else { 3 };
+    let rows = if app.focused_table().is_some() || app.focused_pane() == Pane::Releases { 1 } else { 3 };
     navigation::move_cursor(app, if is_up { -rows } else { rows });
     Vec::new()
 }

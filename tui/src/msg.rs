@@ -15,6 +15,7 @@ use crate::log_lines::{LogLine, LogPage, PageQuery};
 use crate::memory::CockpitMemory;
 use crate::places::{Place, PlaceRow};
 use crate::preferences::Preferences;
+use crate::releases::answers::{ReleaseAnswer, ReleaseQuery};
 
 #[derive(Debug, Clone)]
 pub enum Msg {
@@ -103,6 +104,11 @@ pub enum Msg {
     },
     /// The answer to [`CockpitRequest::List`] for [`Place::Incidents`], or why there is none.
     Incidents(Result<Arc<IncidentList>, String>),
+    Releases {
+        /// The number given in [`CockpitRequest::Releases`].
+        id: u64,
+        outcome: Result<ReleaseAnswer, String>,
+    },
     /// The program of [`CockpitRequest::LendTerminal`] has ended: the edited text, if any, or the failure.
     TerminalReturned(Result<Option<String>, String>),
     /// All further views come from another cluster, which is saved under this name.
@@ -260,6 +266,12 @@ pub enum CockpitRequest {
         node: NodeId,
     },
     List(Place),
+    /// Ask for the releases of a project, or for a comparison of two.
+    Releases {
+        /// Comes back in [`Msg::Releases`].
+        id: u64,
+        query: ReleaseQuery,
+    },
     /// Run a program and collect its output.
     Run {
         /// Comes back in [`Msg::CommandResult`].

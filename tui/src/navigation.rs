@@ -60,6 +60,7 @@ pub(crate) fn move_cursor(app: &mut App, by: isize) {
                 table.move_cursor(by);
             }
         }
+        Pane::Releases => app.queries.releases.move_cursor(by),
         Pane::Log => app.logs.scroll_by(by.saturating_neg()),
         Pane::Facts | Pane::Fences | Pane::Spec | Pane::Versions => {
             let most = count_text_lines(app).saturating_sub(1);
@@ -158,6 +159,7 @@ pub(crate) fn count_text_lines(app: &App) -> usize {
             view.nodes.get(node).map_or(0, |n| screens::node::fact_lines(&app.theme, n, width).len())
         }
         (ScreenId::Raft, _, Some(view)) => view.nodes.len(),
+        (ScreenId::Releases(_), _, Some(view)) => screens::releases::count_text_lines(app, view),
         (ScreenId::Fencing, _, Some(view)) => screens::fencing::count_text_lines(app, view, width),
         (ScreenId::Service(service), Pane::Spec, _) => {
             app.find_service(service).map_or(0, |s| s.spec.to_yaml().lines().count())

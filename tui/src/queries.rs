@@ -20,6 +20,7 @@ use crate::msg::{CockpitRequest, LogRequest, Program};
 use crate::places::from_view::find_builder;
 use crate::places::{Place, PlaceRow};
 use crate::popup_state::Popup;
+use crate::releases::state::ReleaseBrowser;
 use crate::rows::instances::{is_failing, service_instances};
 use crate::rows::{RowSubject, TableRow};
 use crate::table_model::TableId;
@@ -72,6 +73,7 @@ pub(crate) struct QueryState {
     saved: Option<(CockpitMemory, u64)>,
     /// The place that was last fetched, and when it is due again.
     pub asked_place: Option<(Place, u64)>,
+    pub releases: ReleaseBrowser,
     content: Option<RowContent>,
     pub incidents: Arc<IncidentList>,
     pub incidents_due_ms: u64,
@@ -138,6 +140,7 @@ impl App {
             let id = self.next_request_id();
             due.extend(self.logs.take_request(id).map(CockpitRequest::Logs));
         }
+        due.extend(self.ask_for_releases());
         self.judge_live_log();
         let live_slot = self.find_live_slot();
         due.extend(self.close_live_log(live_slot.as_deref()));

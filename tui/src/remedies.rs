@@ -150,7 +150,8 @@ impl App {
         let selection = self.subject_under_cursor();
         // Whoever selects a node that cannot be fenced is told why, and is not offered another one.
         let is_aimed =
-            matches!((cmd, &selection), (UiCommand::Fence | UiCommand::Attest, RowSubject::Node(_)));
+            matches!((cmd, &selection), (UiCommand::Fence | UiCommand::Attest, RowSubject::Node(_)))
+                || (cmd == UiCommand::Rollback && self.shown_project().is_some());
         self.location.screen != ScreenId::Logs && (is_aimed || self.can_apply(cmd, &selection))
     }
 

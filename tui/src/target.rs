@@ -57,8 +57,11 @@ impl App {
         table?.current_row()
     }
 
-    /// Returns the name of the group or stack whose own row is under the cursor.
+    /// Returns the name of the group or stack whose own row is under the cursor, or whose releases are shown.
     pub(crate) fn selected_group(&self) -> Option<&str> {
+        if let Some(project) = self.shown_project().filter(|_| !self.has_named_subject()) {
+            return Some(project.as_str());
+        }
         let TableRow::Fold(fold) = self.current_row()? else { return None };
         let group = fold.group()?;
         let is_elsewhere = self.has_named_subject() || (self.is_on_board() && self.board.cursor.is_on_node);
@@ -125,7 +128,7 @@ impl App {
     /// Returns the current context flags, which the registry matches commands against.
     pub(crate) fn command_context(&self) -> u16 {
         let mut context = self.command_context_of(&self.current_subject());
-        if matches!(self.focused_pane(), Pane::Table(_) | Pane::Versions) {
+        if matches!(self.focused_pane(), Pane::Table(_) | Pane::Versions) || self.shown_project().is_some() {
             context |= commands::LIST;
         }
         if self.selected_incident().is_some() {
@@ -207,6 +210,9 @@ impl App {
 
     /// True if a command would have an effect in the current context. A command that would be refused is not offered.
     pub(crate) fn can_run(&self, cmd: UiCommand) -> bool {
+        if let Some(works) = self.can_run_on_release(cmd) {
+            return works;
+        }
         let chosen = self.selected_subjects();
         let one = matches!(cmd, UiCommand::Fence | UiCommand::Attest | UiCommand::TestFence);
         commands::entry_of(cmd).is_available_in(self.command_context())
@@ -237,6 +243,7 @@ impl App {
             {
                 false
             }
+            UiCommand::Releases => self.find_releases_for(subject).is_some(),
             UiCommand::Rollback => {
                 view.standing.quorum
                     && self.service_under(subject).is_some_and(|service| {

@@ -162,6 +162,13 @@ fn offer_arguments(app: &App, entry: &CommandEntry, verb: &str, arguments: &[&st
             let names = Theme::built_in_names().into_iter().filter(|name| is_begun(name));
             names.map(|name| offer(&name.clone(), "", OfferedAction::Theme(name))).collect()
         }
+        UiCommand::Releases => {
+            let projects = app.list_release_groups().into_iter().filter(|name| is_begun(name.as_str()));
+            projects
+                .take(MAX_OFFERS)
+                .map(|name| offer(name.as_str(), "", OfferedAction::GoTo(ScreenId::Releases(name.clone()))))
+                .collect()
+        }
         UiCommand::Nodes | UiCommand::Services => {
             let screens = list_screens(app, cmd).into_iter().filter(|(name, _)| is_begun(name));
             screens

@@ -55,6 +55,9 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
         Msg::LogLines { stream, lines, ended } if app.logs.stream == Some(stream) => {
             app.logs.append_lines(lines, ended);
         }
+        Msg::LogLines { stream, lines, ended } if app.queries.releases.reads_stream(stream) => {
+            app.queries.releases.receive_lines(lines, ended);
+        }
         Msg::LogLines { stream, lines, ended } => app.queries.receive_last_lines(stream, lines, ended),
         Msg::LogProgress { id, bytes } => app.logs.count_searched(id, bytes),
         Msg::LogPage { id, page } => receive_page(app, id, page),
@@ -65,6 +68,7 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
         Msg::FenceForecast { id, outcome } => popups::fence::receive_forecast(app, id, outcome),
         Msg::CommandResult { id, outcome } => finish_request(app, id, outcome),
         Msg::Listed { place, rows, is_cut } => app.receive_place(place, rows, is_cut),
+        Msg::Releases { id, outcome } => app.receive_releases(id, outcome),
         Msg::Incidents(outcome) => app.receive_incidents(outcome),
         Msg::TerminalReturned(outcome) => popups::editor::receive_edited(app, outcome),
         Msg::OtherCluster(name) => app.forget_cluster(&name),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quorate_cockpit::change_words::shorten_member;
 use quorate_host::local_discovery::shown_notes_file;
 use quorate_import::{Imported, ImportedConfig};
 use quorate_model::ids::GroupName;
@@ -24,7 +25,6 @@ use super::{ForeignFiles, print_notes, shorten_path};
 use crate::client::{ApiClient, write_call};
 use crate::fetch::fetch_view;
 use crate::prune::UnlistedServices;
-use crate::releases::compose_words::shorten_member;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WantedNotes {

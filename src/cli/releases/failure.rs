@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_cockpit::change_words::shorten_member;
 use quorate_model::ids::Revision;
 use quorate_model::routes::HOST_LABEL;
 use quorate_model::spec::Workload;
 use quorate_proto::{ListReleasesResponse, ProjectRelease, ReleaseFate, ViewSelection};
 use quorate_view::{ClusterView, InstanceState, ServiceFollower, ServiceProgress};
 
-use super::compose_words::shorten_member;
 use super::fetch::{fetch_releases, find_newest_number};
 use crate::client::ApiClient;
 use crate::fetch::fetch_selection;

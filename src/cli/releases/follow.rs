@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use quorate_cockpit::change_words::shorten_member;
 use quorate_model::ids::Revision;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ListReleasesResponse, ProjectRelease, ReleaseFate, ReleaseTurn, ViewSelection};
 use quorate_view::{ClusterView, FollowedRun, InstanceState, ServiceFollower, ServiceProgress};
 
-use super::compose_words::shorten_member;
 use super::failure::explain_failure;
 use super::fetch::{fetch_releases, find_newest_number, is_first_release, is_passing};
 use super::interrupt::explain_interrupt;

@@ -1,6 +1,5 @@
 //! What `deploy`, `rollback` and `versions` do for a project that has releases.
 
-pub(crate) mod compose_words;
 mod failure;
 pub(crate) mod fetch;
 pub(crate) mod follow;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_cockpit::change_words::shorten_member;
 use quorate_proto::log_lines::{LineCutter, LogRecord};
 use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_proto::{ListReleasesResponse, LogsRequest, ProjectRelease, ReleaseFate, ReleaseTurn};
 use quorate_view::OutputLine;
 
-use super::compose_words::shorten_member;
 use crate::client::{ApiClient, write_call};
 use crate::output_format::OutputFormat;
 use crate::progress_line::ProgressLine;

@@ -1,16 +1,14 @@
 //! `quorate versions` for a project: lists, compares and prints its releases.
 
-use std::collections::BTreeSet;
-
+use quorate_cockpit::change_words::{change_lines, name_fate, name_state, summarize_release, word_changes};
 use quorate_proto::error::{ApiError, ErrorCode};
-use quorate_proto::{FieldChange, ListReleasesRequest, ListReleasesResponse, ProjectRelease, ReleaseFate};
+use quorate_proto::{FieldChange, ListReleasesRequest, ListReleasesResponse, ProjectRelease};
 use serde_json::{Value, json};
 
-use super::compose_words::{shorten_member, word_changes};
 use super::fetch::request_releases;
 use crate::client::ApiClient;
 use crate::output_format::{OutputFormat, print, print_json};
-use crate::report::{change_json, change_lines};
+use crate::report::change_json;
 use crate::table::{TextTable, format_time};
 
 /// If the changes are longer than this, the list shows only their services and new images; `--diff` shows the rest.
@@ -58,17 +56,6 @@ pub(crate) async fn show_releases(
     Ok(true)
 }
 
-fn name_fate(fate: ReleaseFate) -> &'static str {
-    match fate {
-        ReleaseFate::Unspecified => "unknown",
-        ReleaseFate::Running => "running",
-        ReleaseFate::Done => "done",
-        ReleaseFate::Held => "held",
-        ReleaseFate::Reverted => "reverted",
-        ReleaseFate::Replaced => "replaced",
-    }
-}
-
 fn release_json(release: &ProjectRelease) -> Value {
     json!({
         "version": release.number,
@@ -83,24 +70,15 @@ fn release_json(release: &ProjectRelease) -> Value {
 }
 
 fn summarize_changes(project: &str, changes: &[FieldChange]) -> String {
-    let whole = change_lines(&word_changes(project, changes)).join("; ");
-    if whole.len() <= MAX_CHANGES_WIDTH {
-        return whole;
-    }
-    let mut services = Vec::from_iter(changes.iter().map(|change| shorten_member(project, &change.service)));
-    services.dedup();
-    let images = changes.iter().filter(|change| change.path == "spec.image" && !change.new.is_empty());
-    let images =
-        BTreeSet::from_iter(images.filter_map(|change| change.new.trim_matches('"').rsplit('/').next()));
-    let services = services.join(", ");
-    if images.is_empty() { services } else { format!("{services} ({})", Vec::from_iter(images).join(", ")) }
+    let [whole, short] = summarize_release(project, changes);
+    if whole.len() <= MAX_CHANGES_WIDTH { whole } else { short }
 }
 
 fn format_releases(list: &ListReleasesResponse) -> String {
     let mut table = TextTable::new(["RELEASE", "STATE", "TIME", "BY", "COMMIT", "CHANGES"]);
     let mut notes = String::new();
     for release in &list.items {
-        let state = if release.number == list.current { "current" } else { name_fate(release.fate()) };
+        let state = name_state(list, release);
         let restores = release.restores.map(|number| format!("back to {number}: ")).unwrap_or_default();
         table.add_row([
             release.number.to_string(),

@@ -43,7 +43,7 @@ pub(crate) fn pick_version(app: &mut App, by: Chord) {
     }
 }
 
-fn ask_project_rollback(app: &mut App, project: &ServiceName, by: Chord) {
+pub(crate) fn ask_project_rollback(app: &mut App, project: &ServiceName, by: Chord) {
     let name = project.stack_name();
     let what = format!("take back the last deploy of the whole project {name}");
     let action = command_action(what, Command::RollBack { service: project.clone(), to: None });

@@ -13,6 +13,7 @@ pub(crate) mod node_cards;
 pub(crate) mod past_incidents;
 pub(crate) mod place;
 pub(crate) mod raft;
+pub(crate) mod releases;
 pub(crate) mod service;
 
 use quorate_paint::surface::split_top;

@@ -22,6 +22,7 @@ mod morning;
 mod names;
 mod past;
 mod places;
+mod releases;
 mod split;
 mod stacks;
 mod steering;

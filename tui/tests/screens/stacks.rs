@@ -65,8 +65,8 @@ fn a_service_with_a_short_label_always_has_its_group_above_it() {
 }
 
 #[test]
-fn the_rollback_key_on_a_stack_takes_the_whole_project_back() {
+fn the_rollback_of_a_stack_takes_the_whole_project_back() {
     let mut cockpit = Keys::over(with_real_names(&healthy()), 120, 36);
-    let screen = cockpit.press("G").all(&["k"; 8]).press("R").screen();
+    let screen = cockpit.press("G").all(&["k"; 8]).all(&[":", "type:rollback", "enter"]).screen();
     assert!(screen.contains("the whole project wiki"), "{screen}");
 }

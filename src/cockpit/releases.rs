@@ -1,0 +1,225 @@
+//! Fetches the releases of a project for the cockpit, and compares two of them. The node hides secrets from a viewer.
+//! The values of variables are dropped here for every role, because a screen is often shared.
+
+use std::time::Duration;
+
+use quorate_model::ids::ServiceName;
+use quorate_model::units::WallMs;
+use quorate_proto as proto;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::service_service_client::ServiceServiceClient;
+use quorate_proto::{FieldChange, ListReleasesRequest, ListReleasesResponse, ProjectRelease};
+use quorate_state::{ReleaseFate, ReleaseTurn};
+use quorate_tui::{
+    FileDiffLine, ListedRelease, ReleaseAnswer, ReleaseComparison, ReleaseList, ReleaseQuery, ReleasedService,
+};
+use similar::{DiffTag, TextDiff};
+use tonic::{Response, Status};
+
+use crate::change_words::{describe_change, name_state, shorten_member, summarize_release, word_changes};
+use crate::node_channel::NodeChannel;
+use crate::view_stream::MAX_VIEW_BYTES;
+
+/// The views arrive on the same thread. After this time, the difference is only less tight.
+const DIFF_TIMEOUT: Duration = Duration::from_millis(100);
+const CONTEXT_LINES: usize = 2;
+const MAX_DIFF_LINES: usize = 2_000;
+
+/// With `local`, the node answers from its own state, which needs no quorum.
+pub(super) async fn fetch_releases(
+    channel: NodeChannel,
+    query: ReleaseQuery,
+    local: bool,
+) -> Result<Response<ReleaseAnswer>, Status> {
+    let mut client = ServiceServiceClient::new(channel).max_decoding_message_size(MAX_VIEW_BYTES);
+    let project = query.project.name_whole().map_or_else(|| query.project.to_string(), |it| it.to_string());
+    let request = ListReleasesRequest { project, local, brief: query.pair.is_some(), ..Default::default() };
+    let Some((from, to)) = query.pair else {
+        let list = match client.list_releases(request).await {
+            Err(status) if ApiError::from_status(&status).code == ErrorCode::NotFound => {
+                ReleaseList::default()
+            }
+            answer => read_list(answer?.get_ref()),
+        };
+        return Ok(Response::new(ReleaseAnswer::List(list)));
+    };
+    let old =
+        client.list_releases(ListReleasesRequest { show: Some(from), ..request.clone() }).await?.into_inner();
+    let request = ListReleasesRequest { show: Some(to), diff_from: Some(from), diff_to: to, ..request };
+    let new = client.list_releases(request).await?.into_inner();
+    let changes = word_changes(&new.project, &new.changes).into_iter().map(|change| {
+        let text = describe_by_name(&change);
+        (change.service, text)
+    });
+    let comparison =
+        ReleaseComparison { changes: changes.collect(), file: compare_files(&old.spec, &new.spec) };
+    Ok(Response::new(ReleaseAnswer::Comparison(comparison)))
+}
+
+fn read_list(list: &ListReleasesResponse) -> ReleaseList {
+    let candidate = list.candidate.as_ref();
+    let irreversible = candidate.and_then(|it| it.irreversible.as_deref());
+    ReleaseList {
+        name: list.name.clone(),
+        items: list.items.iter().map(|release| read_release(list, release)).collect(),
+        current: (list.current > 0).then_some(list.current),
+        is_prepared: candidate.is_some_and(|it| it.is_prepared),
+        irreversible: irreversible.map(|service| shorten_member(&list.project, service).to_owned()),
+    }
+}
+
+fn read_release(list: &ListReleasesResponse, release: &ProjectRelease) -> ListedRelease {
+    let changes: Vec<FieldChange> = release.changes.iter().map(without_variable_values).collect();
+    let restores = release.restores.map(|number| format!("back to {number}: ")).unwrap_or_default();
+    let summaries = summarize_release(&list.project, &changes);
+    ListedRelease {
+        number: release.number,
+        fate: match release.fate() {
+            proto::ReleaseFate::Unspecified => None,
+            proto::ReleaseFate::Running => Some(ReleaseFate::Running),
+            proto::ReleaseFate::Done => Some(ReleaseFate::Done),
+            proto::ReleaseFate::Held => Some(ReleaseFate::Held),
+            proto::ReleaseFate::Reverted => Some(ReleaseFate::TakenBack),
+            proto::ReleaseFate::Replaced => Some(ReleaseFate::Replaced),
+        },
+        state: name_state(list, release),
+        at: WallMs(release.at_ms),
+        by: release.by.clone(),
+        commit: release.commit.clone(),
+        restores: release.restores,
+        failure: release.failure.clone(),
+        failed_service: release.failed_service.as_ref().and_then(|service| service.parse().ok()),
+        summaries: summaries.iter().map(|summary| format!("{restores}{summary}")).collect(),
+        members: list_members(list, release),
+    }
+}
+
+fn list_members(list: &ListReleasesResponse, release: &ProjectRelease) -> Vec<ReleasedService> {
+    let to_member = |name: &str, turn: Option<ReleaseTurn>, is_step: bool| {
+        let is_owner = ServiceName::find_stack_in(name).is_some();
+        let label = if is_owner { "volumes" } else { shorten_member(&list.project, name) };
+        Some(ReleasedService { service: name.parse().ok()?, label: label.to_owned(), turn, is_step })
+    };
+    let Some(candidate) = list.candidate.as_ref().filter(|it| it.number == release.number) else {
+        let changed = release.changes.chunk_by(|one, other| one.service == other.service);
+        return changed.filter_map(|changes| to_member(&changes[0].service, None, false)).collect();
+    };
+    let members = candidate.members.iter().filter_map(|member| {
+        let turn = match member.turn() {
+            proto::ReleaseTurn::Begun => ReleaseTurn::Begun,
+            proto::ReleaseTurn::Through => ReleaseTurn::Through,
+            _ => ReleaseTurn::Waiting,
+        };
+        to_member(&member.service, Some(turn), member.is_step)
+    });
+    members.collect()
+}
+
+fn is_variable(change: &FieldChange) -> bool {
+    change.path.starts_with("spec.environment")
+}
+
+fn without_variable_values(change: &FieldChange) -> FieldChange {
+    let mut shown = change.clone();
+    if is_variable(change) {
+        shown.old.clear();
+        shown.new.clear();
+    }
+    shown
+}
+
+fn describe_by_name(change: &FieldChange) -> String {
+    let how = match (change.old.is_empty(), change.new.is_empty()) {
+        _ if !is_variable(change) => "",
+        (true, _) => " (new)",
+        (false, true) => " (removed)",
+        (false, false) => " (changed)",
+    };
+    describe_change(&without_variable_values(change)) + how
+}
+
+/// Returns each line of a canonical service file without the value of a variable, after the name of its service.
+fn mask_lines(file: &str) -> Vec<(&str, String)> {
+    let mut service = "";
+    let mut environment_depth = None;
+    let mut lines = Vec::new();
+    for line in file.lines() {
+        service = line.strip_prefix("name: ").unwrap_or(service);
+        let depth = line.len() - line.trim_start().len();
+        environment_depth = environment_depth.filter(|outer: &usize| depth > *outer);
+        if environment_depth.is_none() && line.trim_start().starts_with("environment:") {
+            environment_depth = Some(depth);
+        }
+        let variable = line.split_once(": ").filter(|_| environment_depth.is_some());
+        lines.push((
+            service,
+            variable.map_or_else(|| line.to_owned(), |(name, _)| format!("{name}: (hidden)")),
+        ));
+    }
+    lines
+}
+
+fn compare_files(old: &str, new: &str) -> Vec<FileDiffLine> {
+    // The unmasked lines are compared, so that a changed variable shows.
+    let old_lines = Vec::from_iter(old.lines());
+    let new_lines = Vec::from_iter(new.lines());
+    let hunks = TextDiff::configure()
+        .timeout(DIFF_TIMEOUT)
+        .diff_slices(&old_lines, &new_lines)
+        .grouped_ops(CONTEXT_LINES);
+    let old = mask_lines(old);
+    let new = mask_lines(new);
+    let mut lines = Vec::new();
+    for hunk in hunks {
+        let changed = hunk.iter().filter(|part| part.tag() != DiffTag::Equal);
+        let mut texts = changed.flat_map(|part| old[part.old_range()].iter().chain(&new[part.new_range()]));
+        let first = texts.find(|(_, text)| text != "---");
+        lines.extend(first.map(|(service, _)| FileDiffLine::Heading(service.trim_matches('"').to_owned())));
+        for part in &hunk {
+            let before = old[part.old_range()].iter().map(|(_, text)| text.clone());
+            if part.tag() == DiffTag::Equal {
+                lines.extend(before.map(FileDiffLine::Same));
+            } else {
+                lines.extend(before.map(FileDiffLine::Removed));
+                lines.extend(new[part.new_range()].iter().map(|(_, text)| FileDiffLine::Added(text.clone())));
+            }
+        }
+    }
+    if lines.len() > MAX_DIFF_LINES {
+        let rest = lines.split_off(MAX_DIFF_LINES).len();
+        lines.push(FileDiffLine::Heading(format!("{rest} more lines are not shown")));
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::spec::{SpecDefaults, diff_services, parse_service};
+
+    use super::*;
+
+    #[test]
+    fn a_changed_variable_is_named_and_its_values_are_nowhere() {
+        let [old, new] = [1, 2].map(|number| {
+            let text = format!(
+                "name: shop-web\nspec: {{command: [/bin/v{number}], environment: {{KEY: \"hush: {number}\\nhush\", SAME: hush}}}}"
+            );
+            parse_service(&text, &SpecDefaults::default()).unwrap()
+        });
+        let changes = Vec::from_iter(diff_services(&old, &new).into_iter().map(|change| FieldChange {
+            service: "shop-web".to_owned(),
+            path: change.path,
+            old: change.old.unwrap_or_default(),
+            new: change.new.unwrap_or_default(),
+            by_hand: false,
+        }));
+        let described = Vec::from_iter(changes.iter().map(describe_by_name));
+        let items = vec![ProjectRelease { changes, ..Default::default() }];
+        let list = read_list(&ListReleasesResponse { items, ..Default::default() });
+        let file = compare_files(&old.to_yaml(), &new.to_yaml());
+        assert_eq!(file[0], FileDiffLine::Heading("shop-web".to_owned()));
+        for shown in [format!("{described:?}"), format!("{list:?}"), format!("{file:?}")] {
+            assert!(shown.contains("KEY") && shown.contains("/bin/v2") && !shown.contains("hush"), "{shown}");
+        }
+    }
+}
