@@ -23,9 +23,11 @@ mod reaper;
 mod recovery_drill;
 mod relay;
 mod running_demo;
+mod sample_services;
 pub mod sample_workload;
 mod scenario_status;
 mod scenarios;
+mod shop;
 mod status;
 mod taken_ports;
 
@@ -185,10 +187,12 @@ async fn run_demo(args: DemoStartArgs, output: OutputFormat) -> anyhow::Result<(
     }
     let mut end_signal = EndSignal::watch_signals()?;
     let dir = args.dir.clone().unwrap_or_else(default_demo_dir);
+    let has_tour = !args.headless && scenario.is_none();
     let options = DemoOptions {
         nodes: args.nodes.or(scenario.as_ref().map(|scenario| scenario.nodes)).unwrap_or(3),
         services: !args.without_services,
-        is_busy: args.busy || (!args.headless && scenario.is_none()),
+        is_busy: args.busy || has_tour,
+        has_shop: has_tour && !args.without_services,
         direct: args.direct,
         fencing: match &scenario {
             Some(scenario) => scenario.fencing.clone(),
@@ -237,6 +241,7 @@ async fn start_and_serve(
         print_progress(&format!("starting the nodes in {}", demo.dir().display()));
     }
     let file = demo.start_and_wait().await?;
+    let _shop_tasks = demo.start_shop()?;
     if let Some(scenario) = scenario {
         demo.start_scenario(scenario).await?;
     }

@@ -1,4 +1,4 @@
-//! Generates the demo's node config files, with free ports and each other's addresses, and its service files.
+//! Generates the demo's node config files, with free ports and each other's addresses.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -93,9 +93,6 @@ pub(super) fn route_through_relay(nodes: &mut [NodePlan], relay: &Relay) {
     }
 }
 
-/// Lets the sample services become healthy quickly. Services that a user deploys get the default of a real cluster.
-const MIN_UPTIME: &str = "min_uptime: 200ms";
-
 /// A node's config file. The first node bootstraps the cluster; the others join with its token.
 pub(super) fn node_yaml(
     dir: &Path,
@@ -149,103 +146,14 @@ pub(super) fn node_yaml(
 }
 
 /// Quotes a path as a JSON string, which is valid YAML for any path.
-fn quote_path(path: &Path) -> anyhow::Result<String> {
+pub(super) fn quote_path(path: &Path) -> anyhow::Result<String> {
     let text =
         path.to_str().with_context(|| format!("{} is not UTF-8; choose another --dir", path.display()))?;
     Ok(serde_json::to_string(text)?)
 }
 
-/// How many ports [`services_yaml`] uses.
-pub(super) const SERVICE_PORT_COUNT: usize = 2;
-
-/// With this many standby copies, every majority of the nodes has the data.
-pub(super) fn count_standbys(nodes: u8) -> usize {
-    usize::from(nodes / 2).min(4)
-}
-
-/// The demo's services as YAML documents, one service per priority. In a busy demo they generate load, a fifth
-/// service keeps files, and a job runs every minute. Every service with data has standby copies, so any node may die.
-pub(super) fn services_yaml(ports: &[u16], nodes: u8, is_busy: bool) -> anyhow::Result<String> {
-    let [db, worker, ..] = ports else {
-        anyhow::bail!("the demo's services need {SERVICE_PORT_COUNT} ports")
-    };
-    let program = quote_path(&std::env::current_exe()?)?;
-    let [db_wave, web_wave, worker_wave, batch_wave] =
-        [70, 45, 100, 160].map(|seconds| if is_busy { format!(", --wave={seconds}") } else { String::new() });
-    let copies = |every: &str| match count_standbys(nodes) {
-        0 => String::new(),
-        count => format!(", copies: {count}, every: {every}"),
-    };
-    let db_copies = copies("5s");
-    // Some file systems make a copy read the whole folder while the instance is frozen.
-    let files_copies = copies("10s, pause: 2s");
-    // The cockpit's tour cuts off the node of db. The cockpit is attached to n1, which also leads.
-    let db_placement = if is_busy && nodes > 1 { "placement: {affinity: [node == n2]}\n" } else { "" };
-    let files = format!(
-        r"---
-name: files
-priority: normal
-replicas: 1
-exclusive: true
-spec: {{command: [{program}, workload, --state-size=16]}}
-state: {{dir: data, max_loss: all{files_copies}}}
-resources: {{cpu: 0.1, memory_mib: 64}}
-health: {{{MIN_UPTIME}}}
-stop: {{grace: 3s}}
----
-job: report
-priority: low
-schedule: '* * * * *'
-spec: {{command: [{program}, workload, --finish-after=2]}}
-"
-    );
-    let files = if is_busy { files.as_str() } else { "" };
-    Ok(format!(
-        r#"name: db
-priority: critical
-replicas: 1
-exclusive: true
-spec: {{command: [{program}, workload, --http, "127.0.0.1:{db}"{db_wave}]}}
-{db_placement}state: {{dir: data, max_loss: all{db_copies}}}
-resources: {{cpu: 0.2, memory_mib: 64}}
-health: {{http: {{port: {db}, path: /healthz}}, {MIN_UPTIME}}}
-stop: {{grace: 3s}}
----
-name: web
-priority: high
-replicas: 2
-exclusive: false
-spec: {{command: [{program}, workload, --http, "127.0.0.1:0"{web_wave}]}}
-resources: {{cpu: 0.1, memory_mib: 32}}
-placement: {{spread: prefer}}
-health: {{exec: {{command: [{program}, workload, --check]}}, interval: 3s, timeout: 2s, {MIN_UPTIME}}}
-stop: {{grace: 3s}}
----
-name: worker
-priority: normal
-replicas: 1
-exclusive: true
-spec: {{command: [{program}, workload, --http, "127.0.0.1:{worker}"{worker_wave}]}}
-resources: {{cpu: 0.1, memory_mib: 32}}
-health: {{http: {{port: {worker}, path: /healthz}}, {MIN_UPTIME}}}
-stop: {{grace: 3s}}
----
-name: batch
-priority: low
-replicas: 1
-exclusive: false
-spec: {{command: [{program}, workload{batch_wave}]}}
-resources: {{cpu: 0.1, memory_mib: 32}}
-health: {{{MIN_UPTIME}}}
-stop: {{grace: 1s}}
-{files}"#
-    ))
-}
-
 #[cfg(test)]
 mod tests {
-    use quorate_model::spec::{SpecDefaults, parse_services};
-
     use super::*;
 
     #[test]
@@ -272,31 +180,6 @@ mod tests {
             assert_eq!(config.exec_role, Some(quorate_model::access::Role::Admin));
             assert_eq!(config.settings.fencing_delay.0, 20_000);
             assert_eq!(config.addresses.len(), 2);
-        }
-    }
-
-    #[test]
-    fn the_services_are_one_of_each_priority() {
-        let text = services_yaml(&[1, 2], 3, false).unwrap();
-        let specs =
-            parse_services(&text, &SpecDefaults::default()).unwrap_or_else(|errors| panic!("{errors}"));
-        let mut priorities: Vec<_> = specs.iter().map(|spec| spec.priority).collect();
-        priorities.dedup();
-        assert_eq!(priorities.len(), 4);
-        assert!(services_yaml(&[1], 3, false).is_err());
-    }
-
-    #[test]
-    fn every_service_with_data_has_standby_copies_if_there_is_another_node() {
-        for (nodes, copies) in [(1, None), (2, Some(1)), (3, Some(1)), (5, Some(2))] {
-            let text = services_yaml(&[1, 2], nodes, true).unwrap();
-            let specs =
-                parse_services(&text, &SpecDefaults::default()).unwrap_or_else(|errors| panic!("{errors}"));
-            let with_data = specs.iter().filter(|spec| spec.state.dir.is_some());
-            let found: Vec<_> = with_data
-                .map(|spec| (spec.name.as_str(), spec.state.standby.as_ref().map(|standby| standby.copies)))
-                .collect();
-            assert_eq!(found, [("db", copies), ("files", copies)]);
         }
     }
 }

@@ -5,11 +5,15 @@ use std::path::Path;
 
 use anyhow::Context;
 use quorate_cockpit::node_channel::{NodeChannel, connect_node};
+use quorate_proto::catalogue_service_client::CatalogueServiceClient;
 use quorate_proto::cluster_service_client::ClusterServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_proto::view_service_client::ViewServiceClient;
-use quorate_proto::{DeployServiceRequest, GetViewRequest, JoinTokenRequest, RequestId, WriteOptions};
+use quorate_proto::{
+    DeployServiceRequest, GetViewRequest, JoinTokenRequest, ListCatalogueRequest, ListCatalogueResponse,
+    RequestId, WriteOptions,
+};
 use quorate_transport::{ClusterSecret, SecretInterceptor};
 use quorate_view::{ClusterView, JsonAnswer, NodeState};
 
@@ -50,10 +54,21 @@ impl DemoClient {
         Ok(view)
     }
 
+    pub(super) async fn read_catalogue(&mut self) -> anyhow::Result<ListCatalogueResponse> {
+        let mut client = CatalogueServiceClient::new(self.channel.clone());
+        Ok(client.list_catalogue(ListCatalogueRequest {}).await.map_err(to_api_error)?.into_inner())
+    }
+
     /// Deploys services. A retry with the same `client` has the same request id, so it is applied only once.
-    pub(super) async fn deploy_services(&mut self, spec: &str, client: &str) -> anyhow::Result<()> {
+    pub(super) async fn deploy_services(
+        &mut self,
+        spec: &str,
+        project: Option<&str>,
+        client: &str,
+    ) -> anyhow::Result<()> {
         let request = DeployServiceRequest {
             spec: spec.to_owned(),
+            project: project.unwrap_or_default().to_owned(),
             options: Some(WriteOptions {
                 request: Some(RequestId { client: client.to_owned(), sequence: 1, settled: 0 }),
                 operator: "demo".to_owned(),
@@ -68,6 +83,10 @@ impl DemoClient {
             .map_err(to_api_error)?;
         Ok(())
     }
+}
+
+pub(super) fn draw_client_name() -> String {
+    format!("demo-{:016x}", rand::random::<u64>())
 }
 
 /// The cluster's secret as a node stores it.

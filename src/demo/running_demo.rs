@@ -11,6 +11,7 @@ use quorate_cockpit::CockpitOptions;
 use quorate_host::local_discovery::{DemoFile, DemoNode};
 use quorate_view::ClusterView;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::cleanup::NodeProcessTree;
@@ -21,7 +22,11 @@ use crate::node_processes::NodeProcesses;
 use crate::readiness::{DemoClient, is_final};
 use crate::reaper::ReaperPipe;
 use crate::relay::{Relay, RelayNode};
+use crate::sample_services::{
+    SERVICE_PORT_COUNT, SHOP, SampleFiles, ShopRelease, build_sample_files, count_standbys,
+};
 use crate::scenarios::{DemoScenario, ScenarioRun};
+use crate::shop::VisitedCluster;
 use crate::taken_ports::check_ports_were_free;
 use crate::{cleanup, node_configs, readiness};
 
@@ -42,6 +47,8 @@ pub(super) struct DemoOptions {
     pub services: bool,
     /// True if the services generate load.
     pub is_busy: bool,
+    /// True if `db` and `web` form a project, which has visitors and gets a second release.
+    pub has_shop: bool,
     /// True if the nodes connect without the relay, in which case no link can be cut.
     pub direct: bool,
     pub fencing: DemoFencing,
@@ -69,8 +76,8 @@ impl RunningDemo {
         let relay_port_count =
             if options.direct { 0 } else { Relay::port_count(options.nodes.into(), SEGMENTS.len()) };
         let (mut nodes, mut ports) =
-            node_configs::plan_nodes(options.nodes, node_configs::SERVICE_PORT_COUNT + relay_port_count)?;
-        let relay_ports = ports.split_off(node_configs::SERVICE_PORT_COUNT);
+            node_configs::plan_nodes(options.nodes, SERVICE_PORT_COUNT + relay_port_count)?;
+        let relay_ports = ports.split_off(SERVICE_PORT_COUNT);
         let relay = if options.direct {
             None
         } else {
@@ -142,7 +149,7 @@ impl RunningDemo {
     /// Waits for the first standby copies, so that the cockpit's first screen says that any node may die. The demo also
     /// starts without them, for example on a disk that is nearly full.
     async fn wait_for_copies(&mut self, deadline: Instant) -> anyhow::Result<()> {
-        let wanted = node_configs::count_standbys(self.options.nodes);
+        let wanted = count_standbys(self.options.nodes);
         let give_up_at = deadline.min(Instant::now() + FIRST_COPIES_TIMEOUT);
         let describe_missing = |view: &ClusterView| {
             readiness::describe_missing_copies(view, wanted).filter(|_| Instant::now() < give_up_at)
@@ -200,17 +207,45 @@ impl RunningDemo {
         }
     }
 
+    fn build_files(&self, release: Option<ShopRelease>) -> anyhow::Result<SampleFiles> {
+        build_sample_files(&self.service_ports, self.options.nodes, self.options.is_busy, release)
+    }
+
+    /// Starts the shop's tasks, if this demo has a shop. Dropping the result ends them.
+    pub(super) fn start_shop(&self) -> anyhow::Result<JoinSet<()>> {
+        if !self.options.has_shop {
+            return Ok(JoinSet::new());
+        }
+        let links = self.relay.as_ref().map(|relay| relay.link_faults().clone());
+        let cluster = VisitedCluster { dir: self.dir().to_owned(), nodes: self.nodes.clone(), links };
+        Ok(cluster.start_tasks(self.build_files(Some(ShopRelease::Fast))?.shop))
+    }
+
     async fn deploy_services(&mut self, deadline: Instant) -> anyhow::Result<()> {
-        let text =
-            node_configs::services_yaml(&self.service_ports, self.options.nodes, self.options.is_busy)?;
+        let files = self.build_files(self.options.has_shop.then_some(ShopRelease::Slow))?;
+        let text = files.join();
         let defaults = quorate_model::spec::SpecDefaults::default();
         let specs = quorate_model::spec::parse_services(&text, &defaults)
             .map_err(|errors| anyhow::anyhow!("{errors}"))?;
         self.services =
             specs.iter().filter(|spec| spec.job.is_none()).map(|spec| spec.name.to_string()).collect();
-        let client = format!("demo-{:016x}", rand::random::<u64>());
+        if !self.options.has_shop {
+            return self.deploy_file(&text, None, deadline).await;
+        }
+        self.deploy_file(&files.shop, Some(SHOP), deadline).await?;
+        self.deploy_file(&files.others, None, deadline).await
+    }
+
+    async fn deploy_file(
+        &mut self,
+        text: &str,
+        project: Option<&str>,
+        deadline: Instant,
+    ) -> anyhow::Result<()> {
+        let client = readiness::draw_client_name();
         loop {
-            let attempt = async { self.connect_client().await?.deploy_services(&text, &client).await };
+            let attempt =
+                async { self.connect_client().await?.deploy_services(text, project, &client).await };
             match attempt.await {
                 Ok(()) => return Ok(()),
                 Err(error) => self.check_can_retry(error, deadline)?,

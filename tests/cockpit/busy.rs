@@ -50,6 +50,12 @@ fn wording_the_demo_stays_healthy_and_finishes_its_tour() {
     screen.until("the demo is healthy", PATIENCE, |text| {
         text.contains("Any one node may die") && text.contains("1/4 Press")
     });
+    screen.press("R");
+    screen.until("the second release has replaced the first", PATIENCE, |text| {
+        text.lines().any(|line| line.split_whitespace().take(2).eq(["1", "done"]))
+    });
+    screen.press("1");
+    screen.shows("Any one node may die");
     let began = Instant::now();
     while began.elapsed().as_secs() < seconds {
         let text = screen.text();

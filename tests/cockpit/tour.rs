@@ -59,6 +59,21 @@ fn wording_the_tour_of_the_demo_holds_at_reading_speed() {
         cockpit.shows(shown);
     }
 
+    // The shop has had visitors and a second release meanwhile. Its db was on the node that was killed.
+    cockpit.until("the second release is current", UP, |_| {
+        let (_, text) = run(&["versions", "shop"]);
+        text.lines().any(|line| line.split_whitespace().take(2).eq(["2", "current"]))
+    });
+    for (arguments, printed) in [
+        (["logs", "migrate"], "sample migration: part 1"),
+        (["why", "web"], "the front has had"),
+        (["why", "db"], "got no answer from the application"),
+    ] {
+        let (_, text) = run(&arguments);
+        let unwrapped = Vec::from_iter(text.split_whitespace()).join(" ");
+        assert!(unwrapped.contains(printed), "{arguments:?}: {text}");
+    }
+
     let file = home.path().join("crash.yaml");
     std::fs::write(&file, "name: crash\nspec: {command: [sh, -c, 'sleep 0.4; exit 1']}\n").unwrap();
     let (code, text) = run(&["deploy", "--wait", "-f", file.to_str().unwrap()]);

@@ -45,6 +45,12 @@ pub struct WorkloadArgs {
     /// Wait this many seconds before serving requests
     #[arg(long, value_name = "S")]
     pub slow_start: Option<f64>,
+    /// Answer each request for / after about this many seconds
+    #[arg(long, value_name = "S")]
+    pub answer_after: Option<f64>,
+    /// Print a numbered line with this text every second
+    #[arg(long, value_name = "TEXT")]
+    pub progress: Option<String>,
     /// Report unhealthy after this many seconds
     #[arg(long, value_name = "S")]
     pub unhealthy_after: Option<f64>,
@@ -61,6 +67,9 @@ pub struct WorkloadArgs {
     #[arg(long)]
     pub check: bool,
 }
+
+/// The name of the file in an instance's folder that holds its listening address.
+pub(crate) const ADDRESS_FILE: &str = "http";
 
 const TICK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -80,7 +89,7 @@ pub fn run(args: &WorkloadArgs) -> anyhow::Result<u8> {
 
 /// The file in which an instance writes its listening address, so that `--check` can find a dynamically chosen port.
 fn address_file() -> Option<PathBuf> {
-    env::var_os("QUORATE_INSTANCE_DIR").map(|folder| PathBuf::from(folder).join("http"))
+    env::var_os("QUORATE_INSTANCE_DIR").map(|folder| PathBuf::from(folder).join(ADDRESS_FILE))
 }
 
 /// Asks the instance with the same folder for its health.
@@ -117,6 +126,9 @@ async fn run_until_stopped(args: &WorkloadArgs) -> anyhow::Result<u8> {
     if let Some(period) = args.wave.map(to_duration) {
         std::thread::spawn(move || load::make_waves(period));
     }
+    if let Some(text) = args.progress.clone() {
+        tokio::spawn(print_parts(text));
+    }
     let ready = since(args.slow_start).unwrap_or(begun);
     let crash = since(args.crash_after);
     let finish = since(args.finish_after);
@@ -137,7 +149,7 @@ async fn run_until_stopped(args: &WorkloadArgs) -> anyhow::Result<u8> {
                     let bound = TcpListener::bind(address).await;
                     let bound = bound.with_context(|| format!("cannot listen on {address}"))?;
                     if let Some(file) = address_file() {
-                        // Only --check needs this file, so a failure to write it is not fatal.
+                        // Only --check and visitors need this file, so a failure to write it is not fatal.
                         let _ = fs::write(file, bound.local_addr()?.to_string());
                     }
                     listener = Some(bound);
@@ -151,7 +163,9 @@ async fn run_until_stopped(args: &WorkloadArgs) -> anyhow::Result<u8> {
                 if let Ok((stream, _)) = accepted {
                     let healthy = unhealthy.is_none_or(|at| Instant::now() < at);
                     let page = status_page(&record, counter.value);
-                    tokio::spawn(async move { timeout(Duration::from_secs(2), answer_request(stream, healthy, page)).await });
+                    let delay = args.answer_after.map(|mean| to_duration(mean * (0.5 + rand::random::<f64>())));
+                    let limit = Duration::from_secs(2).saturating_add(delay.unwrap_or_default());
+                    tokio::spawn(timeout(limit, answer_request(stream, healthy, page, delay)));
                 }
             }
             _ = terminate.recv() => if !args.ignore_sigterm { break },
@@ -161,6 +175,13 @@ async fn run_until_stopped(args: &WorkloadArgs) -> anyhow::Result<u8> {
     record.write_event("stop")?;
     println!("{} stopped with the counter at {}", record.identity_value("QUORATE_INSTANCE"), counter.value);
     Ok(0)
+}
+
+async fn print_parts(text: String) {
+    for part in 1..u64::MAX {
+        println!("{text}: part {part}");
+        sleep(Duration::from_secs(1)).await;
+    }
 }
 
 fn to_duration(seconds: f64) -> Duration {
@@ -194,7 +215,12 @@ fn status_page(record: &WorkloadRecord, counter: u64) -> String {
     .to_string()
 }
 
-async fn answer_request(mut stream: TcpStream, healthy: bool, page: String) -> std::io::Result<()> {
+async fn answer_request(
+    mut stream: TcpStream,
+    healthy: bool,
+    page: String,
+    delay: Option<Duration>,
+) -> std::io::Result<()> {
     let mut head = Vec::new();
     let mut chunk = [0_u8; 1_024];
     while !head.windows(4).any(|end| end == b"\r\n\r\n") {
@@ -208,7 +234,12 @@ async fn answer_request(mut stream: TcpStream, healthy: bool, page: String) -> s
     let (status, body) = match path {
         b"/healthz" if healthy => ("200 OK", "ok\n".to_owned()),
         b"/healthz" => ("503 Service Unavailable", "unhealthy as told\n".to_owned()),
-        b"/" => ("200 OK", page + "\n"),
+        b"/" => {
+            if let Some(delay) = delay {
+                sleep(delay).await;
+            }
+            ("200 OK", page + "\n")
+        }
         _ => ("404 Not Found", "try / or /healthz\n".to_owned()),
     };
     let head = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", body.len());

@@ -15,6 +15,7 @@ use quorate_model::asset::Digest;
 
 pub(super) use self::copies::{keep_copies, list_keys};
 pub(super) use self::export::{ChunkReader, export_keys};
+pub(super) use self::front::read_demo_visitors;
 pub(super) use self::instances::{
     load_stored_config, prepare_start, remove_files, stage_artifact, tend_instances,
 };

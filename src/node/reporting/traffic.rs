@@ -40,6 +40,7 @@ pub(crate) async fn keep_ledger(context: Arc<NodeContext>) {
         if *context.wakeups.stopping.borrow() {
             return;
         }
+        crate::assets::read_demo_visitors(&context).await;
         let readings = std::mem::take(&mut *lock(&board.readings));
         let state = context.applied_state();
         let is_behind = started.elapsed() < CATCH_UP_TIME || state.nodes.is_empty();

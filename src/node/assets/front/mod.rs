@@ -1,8 +1,10 @@
 //! The node's side of an HTTPS front: it writes the routes that `quorate_reconcile::front` decides, and reports the status.
 
+mod demo_visitors;
 mod files;
 mod first_request;
 mod logins;
 mod writer;
 
+pub(crate) use self::demo_visitors::read_demo_visitors;
 pub(crate) use self::writer::{follow_front, write_first_routes};
