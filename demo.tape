@@ -14,9 +14,28 @@ Type "quorate demo"
 Enter
 Wait+Screen@120s /Any one node may die/
 Wait+Screen@30s /to cut off n2/
-Sleep 10s
+# The graphs get one point a minute. This is two waves of the visitors.
+Sleep 720s
 Show
-Sleep 4s
+
+# Home, with the release and the traffic of the project shop.
+Sleep 5s
+
+# Its graphs: the second release has made it faster.
+Type "v"
+Wait+Screen@120s /BEFORE AND AFTER EACH RELEASE/
+Sleep 5s
+Type "1"
+Wait+Screen@30s /cpu, memory/
+
+# Its releases, with the output of the step.
+Type "R"
+Wait+Screen@30s /RELEASES of shop/
+Wait+Screen@30s /current/
+Sleep 5s
+Type "1"
+Wait+Screen@30s /cpu, memory/
+Sleep 2s
 
 # Step 1: the node of the critical service is cut off.
 Type "Kc"

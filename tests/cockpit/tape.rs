@@ -34,7 +34,7 @@ fn read(tape: &str) -> Result<Vec<Step>, String> {
                 let text =
                     rest.strip_prefix('/').and_then(|rest| rest.strip_suffix('/')).ok_or_else(wrong)?;
                 // Only plain words are allowed, so the regular expression matches exactly its own text.
-                if !text.chars().all(|c| c.is_alphanumeric() || " -".contains(c)) {
+                if !text.chars().all(|c| c.is_alphanumeric() || " -,".contains(c)) {
                     return Err(wrong());
                 }
                 steps.push(Step::Wait(Duration::from_secs(seconds), text.to_owned()));
