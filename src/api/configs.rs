@@ -17,7 +17,7 @@ use quorate_proto::error::ApiError;
 use quorate_proto::{
     CallResult, ConfigDiff, ConfigName, ConfigValue, ConfigVersion, ConfigVersions, DeleteConfigRequest,
     DeployedService, DiffConfigRequest, FieldChange, GetConfigRequest, PlanResponse, PutConfigRequest,
-    RollBackConfigRequest, WriteOptions,
+    RollBackConfigRequest, SOURCE_PREFIX, WriteOptions,
 };
 use quorate_state::command::{Actor, AssetChange, Command, Proposal};
 use quorate_state::{Reply, State};
@@ -277,6 +277,15 @@ impl ConfigsApi {
 
     async fn prepare_put(&self, request: &PutConfigRequest) -> Result<ConfigWrite, ApiError> {
         let name: AssetName = request.config.parse()?;
+        // An admin's edit deploys these files, and shows only one of them.
+        if name.as_str().starts_with(SOURCE_PREFIX)
+            && Caller::current().is_some_and(|caller| !caller.is_admin())
+        {
+            return Err(ApiError::denied_because(
+                format!("only an admin may store {name}"),
+                "choose another name",
+            ));
+        }
         let text = request.value.clone();
         if text.len() > MAX_CONFIG_BYTES {
             return Err(rejected_error(format!(
@@ -382,8 +391,8 @@ impl ConfigService for ConfigsApi {
     async fn get_config(&self, request: Request<GetConfigRequest>) -> CallResult<ConfigValue> {
         let (name, state) = self.load_named(&request.get_ref().config).await?;
         let (version, body) = require_version(&state, &name, request.get_ref().version)?;
-        if request.get_ref().project_variables && name.as_str().ends_with(".env") && is_secret(&state, &name)
-        {
+        let has_variables = name.as_str().ends_with(".env") || name.as_str().starts_with(SOURCE_PREFIX);
+        if request.get_ref().project_variables && has_variables && is_secret(&state, &name) {
             // An admin can read every secret from a snapshot anyway.
             if Caller::current().is_some_and(|caller| !caller.is_admin()) {
                 let reason = format!("only an admin may read the variables in {name}");

@@ -8,11 +8,13 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quorate_cockpit::change_words::{change_lines, word_changes};
+use quorate_cockpit::command_line::{find_data_dir, with_cockpit};
 use quorate_model::spec::ServiceSpec;
 use quorate_model::units::Millis;
 use quorate_proto::error::ApiError;
 use quorate_proto::service_service_client::ServiceServiceClient;
-use quorate_proto::{DeployServiceRequest, PlanResponse, ViewSelection, WriteResponse};
+use quorate_proto::{DeployServiceRequest, PlanResponse, ViewSelection, WriteOptions, WriteResponse};
 use quorate_view::VerdictWord;
 use serde_json::json;
 
@@ -114,6 +116,10 @@ impl FileArgs {
     }
 
     async fn read_files(&self, client: &mut ApiClient) -> Result<GivenFiles, ApiError> {
+        client.data_dir = find_data_dir().or(client.data_dir.take());
+        if let Some(input) = with_cockpit(|call| call.deploy.input.take()).flatten() {
+            return self.choices.take_input(input);
+        }
         let paths = [&self.file[..], &self.paths[..]].concat();
         let mut given = match &self.restrict_to {
             Some(project) => {
@@ -175,6 +181,13 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
     let known_gaps = KnownBackupGaps::fetch(client, &described).await;
     let SubmittedDeploy { mut answer, names, project, leftovers } =
         submit_in_turn(client, &mut given, &described, &args, &wait, known_release).await?;
+    if let (GivenFiles::Foreign(files), Some(project)) = (&mut given, &project) {
+        files.store_source(client, project, answer.release).await;
+    }
+    with_cockpit(|call| {
+        call.deploy.project = project.as_ref().and_then(|project| project.parse().ok());
+        call.deploy.is_release = answer.release > 0;
+    });
     drop(ticket);
     // An interrupted wait would leave the unpacked archive behind.
     drop(given);
@@ -310,7 +323,8 @@ async fn submit_files(
     } else {
         Some(request.project.clone())
     };
-    let options = Some(client.write_options());
+    let expected_revision = with_cockpit(|call| call.deploy.expected_revision).unwrap_or(0);
+    let options = Some(WriteOptions { expected_revision, ..client.write_options() });
     let request = DeployServiceRequest { spec: text.text.clone(), options, ..intake.add_to_request(request) };
     let mut answer = write_call!(client, ServiceServiceClient::deploy_service, request)
         .map_err(|error| text.locate_error(error))?;
@@ -454,12 +468,19 @@ pub(super) async fn plan_deploy(client: &mut ApiClient, args: FileArgs) -> Resul
         GivenFiles::Foreign(mut files) => {
             let (checked, leftovers) = check_import(client, &mut files, &args, WantedNotes::All).await?;
             let notes = Vec::from_iter(checked.imported().services.iter().filter_map(note_on_hosts));
+            with_cockpit(|call| call.deploy.project = checked.project.parse().ok());
             let (mut plan, has_changes) = checked.complete_plan(client, &files, args.build_flags()).await?;
             plan.notes.extend(notes);
             (plan, has_changes, leftovers)
         }
     };
     leftovers.extend_plan(&mut plan);
+    with_cockpit(|call| {
+        call.deploy.changes = match &call.deploy.project {
+            Some(project) => change_lines(&word_changes(project.as_str(), &plan.changes)),
+            None => change_lines(&plan.changes),
+        };
+    });
     let deletes = !leftovers.pruned.names.is_empty();
     print_plan(client.output, &plan, (!has_changes && !deletes).then_some("nothing changes"))?;
     // A plan names its digest only if the deploy itself starts or stops an instance.

@@ -47,7 +47,7 @@ pub fn print_note(text: &str) {
 
 /// Writes a line to stderr unchanged.
 pub fn write_note(line: &str) -> std::io::Result<()> {
-    match with_cockpit(|call| call.notes.push(line.to_owned())) {
+    match with_cockpit(|call| call.add_note(line)) {
         Some(()) => Ok(()),
         None => writeln!(std::io::stderr().lock(), "{line}"),
     }

@@ -24,6 +24,7 @@ fn unreadable_error(path: &Path, error: &std::io::Error) -> ApiError {
 
 /// Reads a service file, in any supported text encoding.
 pub(crate) fn read_spec(file: &Path) -> Result<String, ApiError> {
+    quorate_cockpit::command_line::check_input(file).map_err(|error| unreadable_error(file, &error))?;
     let source =
         quorate_host::standard_streams::open_input(file).map_err(|error| unreadable_error(file, &error))?;
     read_spec_from(source, file)

@@ -6,26 +6,33 @@ use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::os::unix::fs::FileTypeExt;
 use std::panic::catch_unwind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Once, OnceLock};
 
 use anyhow::{Context, bail};
+use quorate_model::ids::GroupName;
 use quorate_proto::PlanResponse;
 use quorate_proto::error::ApiError;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::programs::{CUT_NOTE, MAX_BYTES, within_timeout};
+use crate::project_source::ProjectSource;
 use crate::view_stream::AttachedNode;
 
 /// As large as the stack of a main thread, which the parser of the command line needs in a build without optimisation.
 const STACK_BYTES: usize = 8 << 20;
 /// The exit code of a Rust program that has panicked.
 const PANIC_CODE: u8 = 101;
+/// A build may print without end, so only its last lines are kept.
+const MAX_NOTES: usize = 500;
+const PROGRESS_LINES: usize = 50;
 
 /// Runs these words against this endpoint, and returns the exit code.
 type Runner = fn(Vec<String>, String) -> Result<u8, ApiError>;
 
 static RUNNER: OnceLock<Runner> = OnceLock::new();
+static DATA_DIR: OnceLock<Option<PathBuf>> = OnceLock::new();
 
 thread_local!(static CALL: RefCell<Option<CockpitCall>> = const { RefCell::new(None) });
 
@@ -38,15 +45,54 @@ pub struct CockpitCall {
     pub plan: Option<PlanResponse>,
     /// Notes and errors, which are shown below the output.
     pub notes: Vec<String>,
+    pub deploy: DeployExchange,
+    /// Gets the last notes while the command runs.
+    pub(super) progress: Option<watch::Sender<Vec<String>>>,
     output: Vec<u8>,
 }
 
+/// What only `deploy` takes and leaves.
+#[derive(Default)]
+pub struct DeployExchange {
+    /// Takes the place of the files, so that no text with secrets has to be written to a disk.
+    pub input: Option<HandedInput>,
+    /// 0 for none.
+    pub expected_revision: u64,
+    pub project: Option<GroupName>,
+    /// The folder in which a text was translated.
+    pub folder: Option<String>,
+    pub changes: Vec<String>,
+    pub is_release: bool,
+    /// True if a note asks something of the operator.
+    pub must_be_read: bool,
+}
+
+pub enum HandedInput {
+    Text { text: String, folder: PathBuf },
+    Edit(Box<ProjectEdit>),
+}
+
+pub struct ProjectEdit {
+    pub released: ProjectSource,
+    pub edited: ProjectSource,
+    /// If the project's stored variables were edited: the version to replace, and the new text.
+    pub stored_variables: Option<(u64, String)>,
+}
+
 impl CockpitCall {
+    pub fn add_note(&mut self, line: &str) {
+        self.notes.push(line.to_owned());
+        if let Some(progress) = &self.progress {
+            self.notes.drain(..self.notes.len().saturating_sub(MAX_NOTES));
+            progress.send_replace(self.notes[self.notes.len().saturating_sub(PROGRESS_LINES)..].to_vec());
+        }
+    }
+
     pub fn print(&mut self, bytes: &[u8]) {
         self.output.extend(bytes.iter().take(MAX_BYTES as usize - self.output.len()));
     }
 
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let cut = if self.output.len() as u64 == MAX_BYTES { CUT_NOTE } else { "" };
         let notes: String = self.notes.iter().flat_map(|note| [note.as_str(), "\n"]).collect();
         format!("{}{cut}{notes}", String::from_utf8_lossy(&self.output))
@@ -56,6 +102,15 @@ impl CockpitCall {
 /// Only the binary knows every command, so it supplies the function that runs them.
 pub fn set_runner(runner: Runner) {
     RUNNER.get_or_init(|| runner);
+}
+
+/// Records the cockpit's `--data-dir`, by which a deploy finds the node of this host.
+pub fn set_data_dir(dir: Option<PathBuf>) {
+    DATA_DIR.get_or_init(|| dir);
+}
+
+pub fn find_data_dir() -> Option<PathBuf> {
+    DATA_DIR.get()?.clone()
 }
 
 /// Returns `None` unless this thread runs a command for the cockpit.
@@ -91,9 +146,18 @@ async fn run(
     attached: &AttachedNode,
     words: Vec<String>,
 ) -> anyhow::Result<(Result<u8, ApiError>, CockpitCall)> {
+    within_timeout(run_call(attached, words, CockpitCall::default())).await?
+}
+
+/// Runs a command for as long as it takes. Dropping the future stops it.
+pub(super) async fn run_call(
+    attached: &AttachedNode,
+    words: Vec<String>,
+    call: CockpitCall,
+) -> anyhow::Result<(Result<u8, ApiError>, CockpitCall)> {
     let runner = *RUNNER.get().context("this program has no command line")?;
     let endpoint = attached.current_endpoint().context("no node answers")?;
-    let call = CockpitCall { secret: attached.secret_text().to_owned(), ..CockpitCall::default() };
+    let call = CockpitCall { secret: attached.secret_text().to_owned(), ..call };
     let _abandon = call.abandoned.clone().drop_guard();
     // A command that read the file `-` would take the operator's keys.
     drop(quorate_host::standard_streams::open_input("-".as_ref()));
@@ -105,7 +169,7 @@ async fn run(
         drop(sender.send((outcome, CALL.take().unwrap_or_default())));
     });
     thread.context("cannot start the command")?;
-    within_timeout(ended).await?.context("the command crashed")
+    ended.await.context("the command crashed")
 }
 
 /// Returns what a command prints. The output of a failed command is the error.

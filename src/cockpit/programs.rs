@@ -2,7 +2,8 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -71,6 +72,25 @@ fn note_if_cut(text: String) -> String {
     if text.len() as u64 >= MAX_BYTES { text + CUT_NOTE } else { text }
 }
 
+/// A private folder for a text that may hold secrets. It is removed with the editor's backups and swap files.
+struct EditedFolder(PathBuf);
+
+impl EditedFolder {
+    /// Prefers memory, so that a crash leaves nothing on a disk.
+    fn create() -> anyhow::Result<Self> {
+        let name = format!("quorate-edit-{:016x}", rand::random::<u64>());
+        let paths = [PathBuf::from("/dev/shm"), std::env::temp_dir()].map(|parent| parent.join(&name));
+        let created = paths.into_iter().find(|path| fs::DirBuilder::new().mode(0o700).create(path).is_ok());
+        created.map(Self).context("cannot create a temporary folder")
+    }
+}
+
+impl Drop for EditedFolder {
+    fn drop(&mut self) {
+        drop(fs::remove_dir_all(&self.0));
+    }
+}
+
 /// Runs a program on the terminal. Returns the text, if the program is the editor.
 pub(super) async fn run_on_terminal(
     attached: &AttachedNode,
@@ -81,25 +101,21 @@ pub(super) async fn run_on_terminal(
             wait_on_terminal(shell_command(&script).envs(variables), "the command").await.map(|()| None)
         }
         Program::Editor(text) => {
-            let path = std::env::temp_dir().join(format!("quorate-{:016x}.yaml", rand::random::<u64>()));
+            let folder = EditedFolder::create()?;
+            let path = folder.0.join("quorate.yaml");
             let mut file = File::options()
                 .write(true)
                 .create_new(true)
                 .mode(0o600)
                 .open(&path)
                 .with_context(|| format!("cannot create {}", path.display()))?;
-            let edit = async {
-                file.write_all(text.as_bytes())?;
-                // As in git, the variable may hold arguments as well.
-                wait_on_terminal(shell_command("${VISUAL:-${EDITOR:-vi}} \"$0\"").arg(&path), "the editor")
-                    .await?;
-                let mut edited = String::new();
-                File::open(&path)?.take(MAX_BYTES).read_to_string(&mut edited)?;
-                Ok(Some(edited))
-            };
-            let edited = edit.await;
-            drop(fs::remove_file(&path));
-            edited
+            file.write_all(text.as_bytes())?;
+            // As in git, the variable may hold arguments as well.
+            wait_on_terminal(shell_command("${VISUAL:-${EDITOR:-vi}} \"$0\"").arg(&path), "the editor")
+                .await?;
+            let mut edited = String::new();
+            File::open(&path)?.take(MAX_BYTES).read_to_string(&mut edited)?;
+            Ok(Some(edited))
         }
         Program::Quorate(words) => run_quorate_on_terminal(attached, words).await.map(|()| None),
     }

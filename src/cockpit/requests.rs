@@ -96,6 +96,9 @@ impl RequestSender {
                     feed.send(Msg::PlanPreview { id, outcome });
                 });
             }
+            CockpitRequest::Deploy(request) => {
+                tokio::spawn(crate::deploys::answer_request(attached, feed, request));
+            }
             CockpitRequest::PreviewCommands { id, commands } => {
                 tokio::spawn(async move {
                     let request = command_calls::plan_request(&commands);

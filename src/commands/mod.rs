@@ -322,6 +322,7 @@ fn run_local_command(
 
 /// Opens the cockpit for the named nodes, or for this host's own node.
 fn open_cockpit(global: &GlobalArgs, is_read_only: bool) -> Result<u8, ApiError> {
+    quorate_cockpit::command_line::set_data_dir(global.data_dir.clone());
     let is_elsewhere = global.context.is_some()
         || (!local_discovery::is_node_dir(&local_discovery::default_data_dir())
             && discovery::KnownCluster::newest().is_some());

@@ -174,6 +174,7 @@ impl SimulationPlayer {
             | CockpitRequest::List(_)
             | CockpitRequest::Releases { .. }
             | CockpitRequest::Run { .. }
+            | CockpitRequest::Deploy(_)
             | CockpitRequest::PreviewProgram { .. }
             | CockpitRequest::LendTerminal(_)
             | CockpitRequest::Attach(_)

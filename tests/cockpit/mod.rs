@@ -4,6 +4,7 @@ mod attached;
 mod busy;
 mod demo;
 mod own;
+mod project;
 pub mod screen;
 mod sim;
 mod states;

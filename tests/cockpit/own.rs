@@ -51,12 +51,12 @@ fn the_own_node_outlives_the_cockpit_and_is_stopped_from_it() {
     // The operator's configuration applies: it replaces the built-in key for quitting.
     let config = home.join("config/quorate");
     std::fs::create_dir_all(&config).unwrap();
-    std::fs::write(config.join("cockpit.toml"), "theme = \"light\"\n[keys]\nleave = \"ctrl-e\"\n").unwrap();
+    std::fs::write(config.join("cockpit.toml"), "theme = \"light\"\n[keys]\nleave = \"ctrl-g\"\n").unwrap();
     let mut screen = Screen::of(&[], &home);
     screen.until("its only node is alive", UP, alive);
     screen.until("it is said how others join", UP, |text| text.contains("quorate join-token"));
     let pid = background.pid();
-    screen.press("\u{5}");
+    screen.press("\u{7}");
     assert_eq!(screen.ended(UP), 0);
     screen.until("the shell is told how to return", UP, |text| text.contains("runs on in the background"));
     assert!(

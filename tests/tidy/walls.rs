@@ -12,7 +12,7 @@ const ALLOWED: [(&str, &str); 14] = [
     ("core/detect core/plan core/reconcile core/view", "model state"),
     ("core/status", "model state view"),
     ("tui/paint", "model state view status"),
-    ("tui", "model state view status import paint trends"),
+    ("tui", "model state view status paint trends"),
     ("proto src/host src/databases", "model"),
     ("src/assets src/executors src/fencing src/front src/guard src/names src/raft", "model host"),
     ("src/transport", "model host proto"),

@@ -1,6 +1,7 @@
 //! Builds the menu of actions for the selection from the command registry. Each row has a key, words and the equivalent
 //! command line. Commands that would have no effect are left out.
 
+use quorate_model::ids::ServiceName;
 use quorate_paint::format;
 use quorate_view::NodeState;
 
@@ -156,7 +157,11 @@ fn describe_action(app: &App, cmd: UiCommand, subject: Option<&RowSubject>) -> (
             let slot = find_sole_slot(app, &service).unwrap_or_else(|| format!("{service}/N"));
             row("move an instance to another node", format!("migrate {slot}"))
         }
-        C::Edit => row(&format!("edit the spec of {service}"), "deploy -f FILE".to_owned()),
+        C::Edit => row(
+            &format!("edit {}", ServiceName::find_stack_in(&service).unwrap_or(&service)),
+            "deploy -f FILE".to_owned(),
+        ),
+        C::Variables => row("change a variable", "deploy -f FILE".to_owned()),
         C::Scale => row("change the number of instances", format!("scale {service} N")),
         C::Silence => {
             let kind = match subject {

@@ -22,12 +22,14 @@ use quorate_view::{
 use crate::board::Board;
 use crate::demo_tour::DemoTour;
 use crate::graphs::state::GraphState;
+use crate::deploy_state::DeployDesk;
 use crate::keymap::Keymap;
 use crate::location::{Location, Pane, ScreenId};
 use crate::log_pane::LogPane;
 use crate::msg::ClusterConnection;
 use crate::past::PastPosition;
 use crate::popup_state::Popup;
+use crate::popup_state::editor::Editor;
 use crate::popup_state::picker::Picker;
 use crate::queries::QueryState;
 use crate::rows::cells::STALE_DATA_MS;
@@ -76,7 +78,8 @@ pub struct App {
     /// Requests without an answer, by number.
     pub(crate) open_requests: BTreeMap<u64, OpenRequest>,
     /// A spec that was submitted and not accepted yet.
-    pub(crate) draft_spec: Option<String>,
+    pub(crate) draft_spec: Option<Box<Editor>>,
+    pub(crate) deploys: DeployDesk,
     next_id: u64,
     pub(crate) board: Board,
     pub(crate) names: ClusterNames,
@@ -138,8 +141,6 @@ pub(crate) struct OpenRequest {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestKind {
-    /// Deploys the draft: once it is accepted, the draft is deleted.
-    Deploy,
     /// A command of the command line, whose answer is its output.
     Program,
     Other,
@@ -184,6 +185,7 @@ impl App {
             settings,
             open_requests: BTreeMap::new(),
             draft_spec: None,
+            deploys: DeployDesk::default(),
             next_id: 1,
             board: Board::default(),
             names: ClusterNames::default(),

@@ -8,6 +8,7 @@ use quorate_view::{NodeState, Severity};
 use crate::action_menu::{build_menu, opens_directly};
 use crate::actions::cluster::{ask_cancel, ask_quit, ask_silence, leave_cockpit};
 use crate::actions::logs::{save_log, search_logs, show_logs, show_moment_logs};
+use crate::actions::edit::{edit_selection, write_spec};
 use crate::actions::{data, jobs, nodes, places, primaries, services, shell, versions};
 use crate::alerts::alert_picker;
 use crate::app::App;
@@ -270,8 +271,9 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::SaveLog => return save_log(app),
         UiCommand::SearchNext => search_logs(app, SearchDirection::Older),
         UiCommand::SearchPrevious => search_logs(app, SearchDirection::Newer),
-        UiCommand::Deploy => services::write_spec(app),
-        UiCommand::Edit => services::edit_service(app),
+        UiCommand::Deploy => write_spec(app),
+        UiCommand::Edit => return edit_selection(app, false),
+        UiCommand::Variables => return edit_selection(app, true),
         UiCommand::Scale => services::prompt_scale(app),
         UiCommand::ChooseData => data::pick_data(app),
         UiCommand::Switchover => primaries::pick_successor(app),

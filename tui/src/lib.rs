@@ -16,6 +16,9 @@ mod command_table;
 mod commands;
 mod demo_steps;
 mod demo_tour;
+mod deploy_messages;
+mod deploy_progress;
+mod deploy_state;
 mod dispatch;
 mod draw;
 mod feed;
@@ -61,12 +64,16 @@ mod target;
 mod timeline;
 mod trends;
 mod typed_command;
+mod typed_paths;
 mod typed_places;
 mod update;
 mod widgets;
 
 pub use app::App;
 pub use commands::command_reference;
+pub use deploy_messages::{
+    DeployInput, DeployNews, DeployOrder, DeployPreview, DeployReceipt, DeployRequest, ReleasedFile,
+};
 pub use draw::{DrawResult, draw, paint_app};
 pub use feed::Feed;
 pub use log_lines::{HALF_PAGE_LINES, LinePosition, LogLine, LogPage, LogSearch, PageQuery, SearchDirection};

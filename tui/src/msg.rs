@@ -11,6 +11,7 @@ use quorate_trends::{TrendQuery, Trends};
 use quorate_view::incidents::IncidentList;
 use quorate_view::{ClusterView, HistoryStep, Outlook, OutlookQuery, PastView, Severity};
 
+use crate::deploy_messages::{DeployNews, DeployRequest};
 use crate::log_lines::{LogLine, LogPage, PageQuery};
 use crate::memory::CockpitMemory;
 use crate::places::{Place, PlaceRow};
@@ -80,6 +81,8 @@ pub enum Msg {
         /// The planner's answer, or why there is none.
         outcome: Result<PlanPreview, String>,
     },
+    /// An answer to [`CockpitRequest::Deploy`].
+    Deploy(Box<DeployNews>),
     /// What fencing a node would lead to.
     FenceForecast {
         /// The number given in [`CockpitRequest::ForecastFence`].
@@ -233,6 +236,7 @@ pub enum CockpitRequest {
         id: u64,
         spec: String,
     },
+    Deploy(DeployRequest),
     /// Ask the planner what other commands would do.
     PreviewCommands {
         /// Comes back in [`Msg::PlanPreview`].

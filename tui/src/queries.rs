@@ -141,6 +141,7 @@ impl App {
             due.extend(self.logs.take_request(id).map(CockpitRequest::Logs));
         }
         due.extend(self.ask_for_releases());
+        due.extend(self.ask_for_folder());
         self.judge_live_log();
         let live_slot = self.find_live_slot();
         due.extend(self.close_live_log(live_slot.as_deref()));

@@ -16,6 +16,7 @@ use crate::popup_state::{Offer, OfferedAction, Palette};
 use crate::rows;
 use crate::rows::RowSubject;
 use crate::subjects::{describe_subject, list_subjects};
+use crate::typed_paths::offer_paths;
 use crate::typed_places::{list_named_offers, offer_line, offer_shell};
 
 const MAX_OFFERS: usize = 100;
@@ -55,6 +56,9 @@ pub(crate) fn build_palette(app: &App, input: TextInput) -> Palette {
 
 /// Lists the possible meanings of the typed text, most likely first.
 fn list_offers(app: &App, typed: &str) -> Vec<Offer> {
+    if let Some(offers) = offer_paths(app, typed) {
+        return offers;
+    }
     let context = app.command_context() | ANY_SUBJECT;
     let known =
         || ALL.iter().filter(|entry| entry.is_available_in(context) && entry.cmd != UiCommand::Palette);

@@ -5,10 +5,13 @@ use crossterm::event::{KeyCode, KeyEvent, KeyEventKind};
 use quorate_paint::chord::Chord;
 use quorate_view::Severity;
 
+use crate::actions::deploy::receive_preview;
+use crate::actions::edit::receive_files;
 use crate::actions::logs::receive_page;
 use crate::actions::places::run_own_command;
 use crate::app::{App, OpenRequest, RequestKind};
 use crate::commands::UiCommand;
+use crate::deploy_messages::DeployNews;
 use crate::dispatch::{describe_needed_subject, run_command};
 use crate::keymap::KeyMatch;
 use crate::location::ScreenId;
@@ -65,6 +68,7 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
             popups::receive_plan(app, id, &outcome);
             return popups::dialog::finish_early_confirmation(app);
         }
+        Msg::Deploy(news) => return receive_deploy_news(app, *news),
         Msg::FenceForecast { id, outcome } => popups::fence::receive_forecast(app, id, outcome),
         Msg::CommandResult { id, outcome } => finish_request(app, id, outcome),
         Msg::Listed { place, rows, is_cut } => app.receive_place(place, rows, is_cut),
@@ -108,19 +112,27 @@ fn finish_request(app: &mut App, id: u64, outcome: Result<String, String>) {
             app.show_notice(Severity::Ok, format!("accepted: {what}   $ {shell_line}"));
         }
         Ok(text) => app.show_notice(Severity::Ok, format!("{what}: {text}   $ {shell_line}")),
-        Err(why) => {
-            let again = if app.draft_spec.is_some() && kind == RequestKind::Deploy {
-                app.keymap.fill_keys(" ({deploy} opens your draft again)")
-            } else {
-                String::new()
-            };
-            app.show_notice(Severity::Critical, format!("not done: {what}: {why}{again}"));
-            return;
+        Err(why) => app.show_notice(Severity::Critical, format!("not done: {what}: {why}")),
+    }
+}
+
+fn receive_deploy_news(app: &mut App, news: DeployNews) -> Vec<CockpitRequest> {
+    match news {
+        DeployNews::Listed { folder, names } => {
+            if let Some((_, known)) = app.deploys.listing.as_mut().filter(|(listed, _)| *listed == folder) {
+                *known = names;
+                popups::palette::refresh_lines(app);
+            }
         }
+        DeployNews::Opened { id, outcome } => receive_files(app, id, outcome),
+        DeployNews::Planned { id, outcome } => {
+            receive_preview(app, id, outcome);
+            return popups::dialog::finish_early_confirmation(app);
+        }
+        DeployNews::Progress { id, lines } => app.receive_deploy_progress(id, lines),
+        DeployNews::Ended { id, outcome } => app.finish_deploy(id, outcome),
     }
-    if kind == RequestKind::Deploy {
-        app.draft_spec = None;
-    }
+    Vec::new()
 }
 
 fn ask_planner_if_due(app: &mut App) -> Vec<CockpitRequest> {

@@ -41,6 +41,8 @@ pub(crate) struct ImportedDeploy {
     plan: PlanResponse,
     /// The configurations that the cluster does not have yet.
     new_configs: Vec<String>,
+    /// The configurations that an edit leaves alone, as `NAME@VERSION`.
+    kept_configs: Vec<String>,
     intake: DataIntake,
     /// The name of a Compose project; empty for other formats.
     pub(crate) project: String,
@@ -166,6 +168,7 @@ impl ForeignFiles {
     /// False if the files have no `build`, so that one check is enough.
     pub(crate) fn may_build(&mut self) -> bool {
         self.is_compose()
+            && self.edit.is_none()
             && !self
                 .translate("any".to_owned())
                 .is_ok_and(|(imported, _)| imported.builds.is_empty() && imported.skipped_builds.is_empty())
@@ -183,7 +186,13 @@ impl ImportedDeploy {
         wanted_notes: WantedNotes,
     ) -> Result<(Self, UnlistedServices), ApiError> {
         let fetched = fetch_view(client, false).await?;
-        let node = files.options.node.clone().unwrap_or_else(|| fetched.asked_node().to_string());
+        let edited_node = files.find_edited_node(&fetched.view);
+        let node = files
+            .options
+            .node
+            .clone()
+            .or_else(|| edited_node.clone())
+            .unwrap_or_else(|| fetched.asked_node().to_string());
         if fetched.view.nodes.keys().all(|name| name.as_str() != node) {
             return Err(ApiError::not_found(format!("no node {node}"), "see `quorate nodes`"));
         }
@@ -203,7 +212,8 @@ impl ImportedDeploy {
             files.options.restriction = None;
             (imported, notes) = judged?;
         }
-        if !is_here && imported.assumes_local_node() {
+        let kept_configs = files.keep_unedited(&mut imported)?;
+        if !is_here && edited_node.is_none() && imported.assumes_local_node() {
             // One of the notes names the paths, and says why each of them is not shipped.
             print_notes(&notes);
             return Err(ApiError::usage(
@@ -294,6 +304,7 @@ impl ImportedDeploy {
         let request = DeployServiceRequest {
             project: project.clone(),
             prune: leftovers.pruned.names.clone(),
+            config_versions: kept_configs.clone(),
             spec: imported.text_without(&new_configs),
             ..intake.add_to_request(flags)
         };
@@ -304,7 +315,7 @@ impl ImportedDeploy {
                 }
                 error
             })?;
-        Ok((Self { imported, plan, new_configs, intake, project, shown }, leftovers))
+        Ok((Self { imported, plan, new_configs, kept_configs, intake, project, shown }, leftovers))
     }
 
     pub(crate) fn imported(&self) -> &Imported {
@@ -380,6 +391,7 @@ impl ImportedDeploy {
         client: &mut ApiClient,
         request: &mut DeployServiceRequest,
     ) -> Result<(String, DataIntake), ApiError> {
+        request.config_versions.append(&mut self.kept_configs);
         if !client.write_options().expected_plan.is_empty() {
             return match self.list_file_changes(client).await?.first() {
                 Some(step) => Err(ApiError::rejected(

@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use quorate_cockpit::command_line::with_cockpit;
 use quorate_host::local_discovery::{DemoFile, NodeLockFile, default_data_dir, default_demo_dir};
 use quorate_import::{Imported, VolumeSource, find_pinned_node};
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
@@ -247,6 +248,7 @@ impl DataIntake {
         let copies = self.copies.clone();
         let copied = tokio::task::spawn_blocking(move || folders.copy_all(&copies)).await;
         copied.map_err(|error| fail(error.into()))?.map_err(fail)?;
+        with_cockpit(|call| call.deploy.must_be_read = true);
         print_notes(&[
             "the originals stay as they are. If Compose still has stopped containers, remove them with \
                        `docker compose down`, or Docker may start them again at the next boot"

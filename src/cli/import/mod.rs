@@ -9,17 +9,21 @@ pub(crate) mod builds;
 mod compose_engine;
 mod copy_in;
 pub(crate) mod deploy;
+mod edits;
 pub(crate) mod existing_data;
 mod host;
 pub(crate) mod restriction;
 mod scratch;
 mod shown_notes;
+mod source_host;
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
+use quorate_cockpit::command_line::{ProjectEdit, with_cockpit};
+use quorate_cockpit::project_source::ProjectSource;
 use quorate_host::standard_streams::is_standard_stream;
 use quorate_host::system;
 use quorate_import::{
@@ -33,6 +37,7 @@ use serde_json::json;
 use self::archive::{PipedInput, ProjectArchive};
 use self::host::{LocalFiles, find_local_node, make_absolute};
 use self::restriction::ProjectKey;
+use self::source_host::SourceHost;
 use crate::GlobalArgs;
 use crate::output_format::{OutputFormat, print, print_bytes, print_json, print_note};
 use crate::service_files::{ServiceText, list_service_files, read_spec};
@@ -114,6 +119,10 @@ pub struct ForeignFiles {
     options: Box<ImportOptions>,
     archive: Option<Box<ProjectArchive>>,
     key: Option<ProjectKey>,
+    /// Set if the files are those of a release, edited in the cockpit.
+    edit: Option<Box<ProjectEdit>>,
+    /// What the last translation of a Compose project has read.
+    source: Option<Box<ProjectSource>>,
 }
 
 impl TranslationArgs {
@@ -176,7 +185,11 @@ impl TranslationArgs {
             (_, Some(key)) => key.project.clone(),
             (named, None) => named.map_err(|refusals| refusal_error(&refusals))?,
         });
-        Ok(ForeignFiles { format: ForeignFormat::Compose, files, options, archive: Some(archive), key })
+        Ok(ForeignFiles {
+            archive: Some(archive),
+            key,
+            ..ForeignFiles::new(ForeignFormat::Compose, files, options)
+        })
     }
 
     /// Reads the files, and detects their format.
@@ -223,7 +236,7 @@ impl TranslationArgs {
             Some(format) => {
                 let is_folder = matches!(paths, [only] if !is_standard_stream(only) && only.is_dir());
                 let options = Box::new(ImportOptions { is_folder, ..self.to_options()? });
-                Ok(GivenFiles::Foreign(ForeignFiles { format, files, options, archive: None, key: None }))
+                Ok(GivenFiles::Foreign(ForeignFiles::new(format, files, options)))
             }
             None if *self != Self::default() => Err(ApiError::usage(
                 "this is not a Compose file, a crontab or a unit, so options such as --name do not apply",
@@ -283,6 +296,10 @@ impl TranslationArgs {
 }
 
 impl ForeignFiles {
+    fn new(format: ForeignFormat, files: Vec<InputFile>, options: Box<ImportOptions>) -> Self {
+        Self { format, files, options, archive: None, key: None, edit: None, source: None }
+    }
+
     pub(crate) fn is_compose(&self) -> bool {
         self.format == ForeignFormat::Compose
     }
@@ -296,7 +313,8 @@ impl ForeignFiles {
         if let Some(archive) = &self.archive {
             return archive.tree.commit.clone();
         }
-        let (folder, _) = self.files.first().filter(|_| self.is_compose())?.path.rsplit_once('/')?;
+        let (folder, _) =
+            self.files.first().filter(|_| self.is_compose() && self.edit.is_none())?.path.rsplit_once('/')?;
         let arguments = ["-C", folder, "rev-parse", "--short=12", "HEAD"];
         let output = std::process::Command::new("git").args(arguments).output().ok()?;
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
@@ -314,15 +332,23 @@ impl ForeignFiles {
 
     fn translate(&mut self, local_node: String) -> Result<(Imported, Vec<String>), ApiError> {
         self.options.local_node = local_node;
-        let host: &dyn ImportHost = match self.archive.as_deref() {
+        let nothing = ProjectSource::default();
+        let known = self.edit.as_ref().map_or(&nothing, |edit| &edit.edited);
+        let is_elsewhere = self.edit.is_some() && (known.options.is_archive || known.host != system::name());
+        let files: &dyn ImportHost = match self.archive.as_deref() {
             Some(archive) => archive,
             None => &LocalFiles,
         };
-        let imported = import_files(self.format, &self.files, &self.options, Some(host))
+        let host = SourceHost::new(known, (!is_elsewhere).then_some(files));
+        let imported = import_files(self.format, &self.files, &self.options, Some(&host))
             .map_err(|refusals| refusal_error(&refusals))?;
+        if self.is_compose() {
+            self.source = Some(Box::new(host.into_source(&self.files, &self.options, &imported)));
+        }
         let mut notes = Vec::from_iter(imported.notes.iter().map(describe_remark));
         if let [only] = &self.files[..]
             && self.archive.is_none()
+            && self.edit.is_none()
             && let Some(unread) = host::find_override(Path::new(&only.path))
         {
             let unread = shorten_path(&unread.to_string_lossy());
@@ -340,6 +366,9 @@ fn refusal_error(refusals: &[Remark]) -> ApiError {
 fn shorten_path(path: &str) -> String {
     if let Some(below) = path.strip_prefix(&format!("{ARCHIVE_ROOT}/")) {
         return below.to_owned();
+    }
+    if path.ends_with('/') && with_cockpit(|_| ()).is_some() {
+        return "the file".to_owned();
     }
     let here = make_absolute(Path::new(".")).unwrap_or_default();
     match path.strip_prefix(&format!("{here}/")) {

@@ -130,6 +130,9 @@ pub(crate) fn ask_quit(app: &mut App, by: Chord) {
 
 /// Leaves the cockpit. In a demo this ends all nodes, so it asks for confirmation first.
 pub(crate) fn leave_cockpit(app: &mut App, by: Chord) -> Vec<CockpitRequest> {
+    if app.stay_for_deploy() {
+        return Vec::new();
+    }
     if app.settings.leaving_ends_all {
         ask_quit(app, by);
         return Vec::new();

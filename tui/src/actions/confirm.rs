@@ -22,7 +22,9 @@ pub(crate) fn command_action(what: impl Into<String>, command: Command) -> Confi
 /// What will be done, one line for each command.
 pub(crate) fn describe_actions(dialog: &Dialog) -> Vec<(String, TextRole)> {
     let line = |action: &ConfirmedAction| match action {
-        ConfirmedAction::Command { what, .. } | ConfirmedAction::Program { what, .. } => what.clone(),
+        ConfirmedAction::Command { what, .. }
+        | ConfirmedAction::Program { what, .. }
+        | ConfirmedAction::Deploy { what, .. } => what.clone(),
         ConfirmedAction::Fence(node) => format!("fence node {node}"),
         ConfirmedAction::Attest(node) => format!("declare node {node} dead, without checking that it is off"),
         ConfirmedAction::Demo(action, node) => format!("{} node {node} of the demo", action.control_name()),
@@ -110,7 +112,6 @@ pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest
         return Vec::new();
     }
     let expected = dialog.expected_revision;
-    let from_editor = dialog.from_editor;
     let reason = dialog.reason.text().trim().to_owned();
     // The plan covers all actions together, but they are sent separately, so its digest fits only a single action.
     let plan = dialog.plan.and_then(Result::ok).filter(|_| dialog.actions.len() == 1);
@@ -120,8 +121,8 @@ pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest
         && let Some(Popup::Editor(editor)) = app.popups.pop_if(|popup| matches!(popup, Popup::Editor(_)))
     {
         // Keep the draft until the deploy is accepted, so that a refusal loses no typing.
-        app.draft_spec = Some(editor.text());
         app.awaited_service = editor.parsed.iter().flatten().next().map(|spec| spec.name.clone());
+        app.draft_spec = Some(editor);
     }
     // Close the `why` popup from which the action was started, because it would hide the result.
     app.popups.pop_if(|popup| matches!(popup, Popup::Why(_)));
@@ -153,6 +154,11 @@ pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest
                 requests.push(CockpitRequest::Run { id, program: Program::Quorate(words) });
                 continue;
             }
+            ConfirmedAction::Deploy { what, order, .. } => {
+                app.last_shell_line = line;
+                requests.push(app.begin_deploy(what, order, digest.clone()));
+                continue;
+            }
             ConfirmedAction::Shell(instance) => {
                 requests
                     .push(CockpitRequest::LendTerminal(Program::Quorate(vec!["exec".to_owned(), instance])));
@@ -167,8 +173,7 @@ pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest
                 continue;
             }
         };
-        let kind = if from_editor { RequestKind::Deploy } else { RequestKind::Other };
-        let id = app.register_request(kind, what.clone(), line);
+        let id = app.register_request(RequestKind::Other, what.clone(), line);
         app.show_notice(Severity::Notice, format!("asked: {what}"));
         let expected_plan = if halts_work(&command) { String::new() } else { digest.clone() };
         requests.push(CockpitRequest::Submit { id, command, expected_revision: expected, expected_plan });

@@ -4,6 +4,8 @@
 pub(crate) mod cluster;
 pub(crate) mod confirm;
 pub(crate) mod data;
+pub(crate) mod deploy;
+pub(crate) mod edit;
 pub(crate) mod jobs;
 pub(crate) mod logs;
 pub(crate) mod nodes;

@@ -1,9 +1,7 @@
-//! Dialogs about services and their instances: the editor, scaling, moving, restarting, stopping.
-
-use std::sync::Arc;
+//! Dialogs about services and their instances: scaling, moving, restarting, stopping.
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
-use quorate_model::spec::{ExecutorKind, ServiceSpec};
+use quorate_model::spec::ExecutorKind;
 use quorate_paint::chord::Chord;
 use quorate_paint::format;
 use quorate_paint::input::TextInput;
@@ -12,111 +10,16 @@ use quorate_state::command::Command;
 use quorate_state::plan_report::ChoiceAction;
 use quorate_view::{ClusterView, InstanceView, PrimaryPhase, Severity, describe_deletion};
 
-use crate::actions::confirm::{ask_confirmation, command_action, describe_actions};
+use crate::actions::confirm::{ask_confirmation, command_action};
 use crate::app::App;
 use crate::commands;
 use crate::commands::{Confirmation, UiCommand};
-use crate::location::ScreenId;
-use crate::msg::PlanPreview;
 use crate::popup_state::dialog::{BoardMove, ConfirmedAction, Dialog};
-use crate::popup_state::editor::Editor;
 use crate::popup_state::picker::Picker;
 use crate::popup_state::{Popup, Prompt, PromptKind};
 use crate::rows::RowSubject;
 use crate::rows::instances::{is_placed, service_instances};
-use crate::spec_changes::describe_changes;
 use crate::subjects::selected_services;
-
-/// The initial text for a new service.
-const TEMPLATE: &str = "\
-name: hello
-priority: normal          # critical | high | normal | low
-replicas: 1
-exclusive: true           # an instance never runs twice
-spec:
-  command: [sleep, \"1000000\"]
-resources: {cpu: 0.1, memory_mib: 32}
-restart: {policy: always}
-";
-
-const JOB_TEMPLATE: &str = "\
-job: greet
-schedule: \"30 2 * * *\"    # minute hour day month weekday
-time_zone: UTC
-timeout: 10m
-spec:
-  command: [echo, good morning]
-";
-
-/// Opens the editor on the draft, or else on a template that suits the screen.
-pub(crate) fn write_spec(app: &mut App) {
-    let editor = match app.draft_spec.take() {
-        Some(draft) => new_editor(app, "NEW SERVICE", &draft),
-        None => {
-            let is_job = matches!(app.location.screen, ScreenId::Jobs | ScreenId::Job(_));
-            let (title, template) =
-                if is_job { ("NEW JOB", JOB_TEMPLATE) } else { ("NEW SERVICE", TEMPLATE) };
-            let mut editor = new_editor(app, title, template);
-            editor.is_template = true;
-            editor
-        }
-    };
-    app.popups.push(Popup::Editor(editor));
-}
-
-fn new_editor(app: &App, title: &str, text: &str) -> Box<Editor> {
-    Box::new(Editor::new(title, text, app.now_ms, &app.spec_defaults(), &app.theme, app.view.clone()))
-}
-
-pub(crate) fn edit_service(app: &mut App) {
-    if let Some(name) = selected_services(app).first().cloned()
-        && let Some((spec, _)) = app.view.as_ref().and_then(|view| view.find_deployments(&name))
-    {
-        let editor = new_editor(app, &format!("EDIT {name}"), &spec.to_yaml());
-        app.draft_spec = None;
-        app.popups.push(Popup::Editor(editor));
-    }
-}
-
-/// Builds the dialog that confirms a deploy from the editor.
-pub(crate) fn build_deploy_dialog(
-    app: &mut App,
-    specs: &[ServiceSpec],
-    plan: Option<&Result<PlanPreview, String>>,
-    by: Chord,
-) -> Option<Dialog> {
-    let Some(view) = app.view.clone() else {
-        app.show_notice(Severity::Warning, "there is no view of the cluster yet");
-        return None;
-    };
-    let what =
-        format!("deploy {}", format::name_some(&specs.iter().map(|spec| &spec.name).collect::<Vec<_>>()));
-    let known: Vec<ServiceSpec> =
-        specs.iter().filter(|spec| view.find_deployments(&spec.name).is_some()).cloned().collect();
-    let undo = match known.is_empty() {
-        true => format!("{} deletes it", app.keymap.name_key(UiCommand::Delete)),
-        false if known.iter().all(|spec| spec.job.is_some()) => {
-            format!("quorate rollback {}", known[0].name)
-        }
-        false => format!("{} goes back to the version before", app.keymap.name_key(UiCommand::Rollback)),
-    };
-    // Several services are deployed atomically.
-    let command = match specs {
-        [spec] => Command::Deploy { spec: Arc::new(spec.clone()) },
-        _ => Command::DeployServices { specs: specs.iter().cloned().map(Arc::new).collect() },
-    };
-    let mut dialog = Dialog::new("DEPLOY", Confirmation::PressY, by, vec![command_action(what, command)]);
-    let what = describe_actions(&dialog);
-    dialog = dialog
-        .with_section("WILL BE DONE", what)
-        .with_section("CHANGES", describe_changes(&known, Some(&view)))
-        .with_section("UNDO", vec![(undo, TextRole::Base)]);
-    // Bind the command to the preview's revision, so that it is refused after a relevant change to State.
-    let planned = plan.and_then(|plan| plan.as_ref().ok()).map(|preview| preview.revision);
-    dialog.expected_revision = Some(planned.unwrap_or(view.revision));
-    dialog.from_editor = true;
-    Some(dialog)
-}
 
 pub(crate) fn prompt_scale(app: &mut App) {
     let services = selected_services(app);

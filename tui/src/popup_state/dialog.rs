@@ -9,6 +9,7 @@ use quorate_state::command::{Command, RolloutAction, shell_line};
 use quorate_state::plan_report::ChoiceAction;
 
 use crate::commands::Confirmation;
+use crate::deploy_messages::{DeployOrder, DeployRequest};
 use crate::msg::{CockpitRequest, DemoAction, FenceForecast, PlanPreview};
 
 /// For how long ctrl-x confirms once the input is complete.
@@ -33,6 +34,11 @@ pub(crate) enum ConfirmedAction {
         words: Vec<String>,
         has_plan: bool,
     },
+    Deploy {
+        what: String,
+        shell_line: String,
+        order: Box<DeployOrder>,
+    },
     /// A shell inside this instance.
     Shell(String),
     Leave,
@@ -42,7 +48,9 @@ pub(crate) enum ConfirmedAction {
 impl ConfirmedAction {
     pub fn to_shell_line(&self, reason: &str) -> Option<String> {
         match self {
-            Self::Command { shell_line, .. } | Self::Program { shell_line, .. } => Some(shell_line.clone()),
+            Self::Command { shell_line, .. }
+            | Self::Program { shell_line, .. }
+            | Self::Deploy { shell_line, .. } => Some(shell_line.clone()),
             Self::Shell(instance) => Some(format!("quorate exec {instance}")),
             Self::Fence(node) => {
                 shell_line(&Command::Fence { node: node.clone(), reason: reason.to_owned() })
@@ -152,13 +160,15 @@ impl Dialog {
             if let ConfirmedAction::Program { words, has_plan: true, .. } = action {
                 return Some(CockpitRequest::PreviewProgram { id, words: words.clone() });
             }
+            if let ConfirmedAction::Deploy { order, .. } = action {
+                return Some(CockpitRequest::Deploy(DeployRequest::Plan { id, order: order.clone() }));
+            }
             if let ConfirmedAction::Attest(node) = action {
                 commands.push(Command::AttestDead { node: node.clone(), reason: "what if".to_owned() });
             }
             let ConfirmedAction::Command { command, .. } = action else { continue };
             match &**command {
                 Command::Deploy { spec } => specs.push(spec.to_yaml()),
-                Command::DeployServices { specs: all } => specs.extend(all.iter().map(|spec| spec.to_yaml())),
                 Command::Silence { .. } | Command::SteerJob(..) => {}
                 other => commands.push(other.clone()),
             }
@@ -248,9 +258,6 @@ fn is_about(command: &Command, subject: &EventSubject) -> bool {
         }
         (Command::CancelOperation { operation }, EventSubject::Operation(changed)) => operation == changed,
         (Command::Deploy { spec }, EventSubject::Service(changed)) => spec.name == *changed,
-        (Command::DeployServices { specs }, EventSubject::Service(changed)) => {
-            specs.iter().any(|spec| spec.name == *changed)
-        }
         (
             Command::Scale { service, .. }
             | Command::Restart { service }

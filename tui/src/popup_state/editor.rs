@@ -1,19 +1,16 @@
 //! The state of the spec editor: the text, the result of parsing it, and its plan.
 
-use std::sync::Arc;
-
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use quorate_model::spec;
 use quorate_model::spec::{KeyDoc, ServiceSpec, SpecDefaults, SpecErrors};
-use quorate_model::text::clean_line;
 use quorate_paint::theme::{TextRole, Theme};
-use quorate_view::ClusterView;
 use ratatui::style::{Modifier, Style};
 use tui_textarea::TextArea;
 
+use crate::deploy_messages::ReleasedFile;
+use crate::deploy_state::EditBase;
 use crate::msg::PlanPreview;
 use crate::popup_state::completion::complete_key;
-use crate::popup_state::pasted_file::{PastedFile, translate_text};
 
 /// The planner is asked once typing has paused this long.
 const TYPING_PAUSE_MS: u64 = 300;
@@ -24,6 +21,17 @@ pub(crate) const MAX_BYTES: usize = 256 * 1024;
 /// Marks the cell that holds the terminal's cursor. The modifier is removed before painting.
 pub(crate) const CURSOR_MARK: Modifier = Modifier::RAPID_BLINK;
 
+/// True if a line begins as in a Compose file, a unit or a crontab, so that the errors of a service file would mislead.
+fn looks_foreign(text: &str) -> bool {
+    text.lines().any(|line| {
+        let is_schedule = line.trim_start().starts_with(|c: char| c.is_ascii_digit() || c == '*')
+            && line.split_whitespace().count() > 5;
+        is_schedule
+            || line.contains("\"services\":")
+            || ["services:", "include:", "[Service]", "@"].iter().any(|start| line.starts_with(*start))
+    })
+}
+
 /// The spec being written.
 #[derive(Debug)]
 pub(crate) struct Editor {
@@ -33,10 +41,12 @@ pub(crate) struct Editor {
     /// True if the original text is only an example.
     pub is_template: bool,
     pub parsed: Result<Vec<ServiceSpec>, SpecErrors>,
-    /// Set if the text is a Compose file, a crontab or a unit.
-    translation: Option<PastedFile>,
-    /// The cluster when the editor was opened, which a translation is compared with.
-    view: Option<Arc<ClusterView>>,
+    /// True if the text is not a service file. It is then checked when its deploy is planned, and `parsed` is empty.
+    pub is_foreign: bool,
+    /// The files of the edited release. The first one is open.
+    pub files: Vec<ReleasedFile>,
+    /// Set if something that is deployed is being edited.
+    pub base: Option<EditBase>,
     /// When the text last changed; `None` once the pause before the preview has passed.
     changed_ms: Option<u64>,
     /// The open request to the planner.
@@ -52,7 +62,6 @@ impl Editor {
         now_ms: u64,
         defaults: &SpecDefaults,
         theme: &Theme,
-        view: Option<Arc<ClusterView>>,
     ) -> Editor {
         let mut area = TextArea::new(text.lines().map(str::to_owned).collect());
         area.set_max_histories(200);
@@ -65,11 +74,12 @@ impl Editor {
         let mut editor = Editor {
             title: title.into(),
             area,
-            original: text.to_owned(),
+            original: text.replace("\r\n", "\n"),
             is_template: false,
             parsed: Ok(Vec::new()),
-            translation: None,
-            view,
+            is_foreign: false,
+            files: Vec::new(),
+            base: None,
             changed_ms: Some(now_ms),
             open_request: None,
             plan: None,
@@ -77,17 +87,6 @@ impl Editor {
         };
         editor.check_text(now_ms, defaults);
         editor
-    }
-
-    /// The service file that the text stands for.
-    fn service_text(&self) -> String {
-        self.translation.as_ref().map_or_else(|| self.text(), |file| file.text.clone())
-    }
-
-    /// What the translation dropped or changed.
-    pub fn import_notes(&self) -> Vec<(String, TextRole)> {
-        let notes = self.translation.iter().flat_map(|file| &file.notes);
-        notes.map(|note| (clean_line(note), TextRole::Notice)).collect()
     }
 
     pub fn text(&self) -> String {
@@ -117,15 +116,18 @@ impl Editor {
         let cursor = self.area.cursor();
         self.is_template
             && !self.has_changes()
-            && ((cursor.0, cursor.1) == (0, 0) || spec::parse_services(pasted, defaults).is_ok())
+            && ((cursor.0, cursor.1) == (0, 0)
+                || looks_foreign(pasted)
+                || spec::parse_services(pasted, defaults).is_ok())
     }
 
     pub fn check_text(&mut self, now_ms: u64, defaults: &SpecDefaults) {
-        self.translation = None;
-        self.parsed = translate_text(&self.text(), self.view.as_deref()).and_then(|translation| {
-            self.translation = translation;
-            spec::parse_services(&self.service_text(), defaults)
-        });
+        let text = self.text();
+        self.parsed = spec::parse_services(&text, defaults);
+        self.is_foreign = !self.files.is_empty() || (self.parsed.is_err() && looks_foreign(&text));
+        if self.is_foreign {
+            self.parsed = Ok(Vec::new());
+        }
         self.changed_ms = Some(now_ms);
         self.plan = None;
         self.open_request = None;
@@ -144,12 +146,12 @@ impl Editor {
             return None;
         }
         self.changed_ms = None;
-        self.parsed.is_ok().then(|| self.service_text())
+        (self.parsed.is_ok() && !self.is_foreign).then(|| self.text())
     }
 
     pub fn possible_keys(&self) -> Option<(String, Vec<&'static KeyDoc>)> {
         let cursor = self.area.cursor();
-        complete_key(self.area.lines(), cursor.0, cursor.1).filter(|_| self.translation.is_none())
+        complete_key(self.area.lines(), cursor.0, cursor.1).filter(|_| !self.is_foreign)
     }
 
     /// Applies a key. Returns true if the text changed.
@@ -189,6 +191,14 @@ impl Editor {
             }
             has_changed = true;
         }
+    }
+
+    /// Moves the cursor to the end of the first line with this key. Returns false if there is none.
+    pub fn jump_to_key(&mut self, key: &str) -> bool {
+        let Some(row) = self.area.lines().iter().position(|line| line.contains(key)) else { return false };
+        self.area
+            .move_cursor(tui_textarea::CursorMove::Jump(u16::try_from(row).unwrap_or(u16::MAX), u16::MAX));
+        true
     }
 
     pub fn jump_to_error(&mut self) {

@@ -3,7 +3,6 @@
 mod completion;
 pub(crate) mod dialog;
 pub(crate) mod editor;
-pub(crate) mod pasted_file;
 pub(crate) mod picker;
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
@@ -11,6 +10,7 @@ use quorate_model::units::WallMs;
 use quorate_paint::input::TextInput;
 
 use crate::commands::UiCommand;
+use crate::deploy_messages::DeployInput;
 use crate::location::ScreenId;
 use crate::places::command_lines::CommandLine;
 use crate::preferences::OwnCommand;
@@ -126,6 +126,9 @@ pub(crate) enum OfferedAction {
     ShowGroupLogs(String),
     Scale(ServiceName, u32),
     Move(SlotId, Option<NodeId>, NodeId),
+    Deploy(DeployInput),
+    /// Sets the folder of pasted files.
+    UseFolder(String),
     Theme(String),
     RunLine(CommandLine),
     RunOwn(OwnCommand),

@@ -5,6 +5,7 @@ use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use quorate_model::spec::{KeyDoc, SpecErrors};
 use quorate_paint::chord::Chord;
 use quorate_paint::format;
+use quorate_paint::input::TextInput;
 use quorate_paint::surface::{split_bottom, split_left, split_top};
 use quorate_paint::theme::{TextRole, Theme};
 use quorate_paint::yaml_colours::colour_yaml;
@@ -14,7 +15,8 @@ use ratatui::style::Style;
 use ratatui::text::Line;
 use ratatui::widgets::Widget;
 
-use crate::actions::services::build_deploy_dialog;
+use crate::actions::deploy::{build_editor_dialog, describe_original};
+use crate::actions::edit::edit_first_file;
 use crate::app::App;
 use crate::canvas::Canvas;
 use crate::msg::{CockpitRequest, PlanPreview, Program};
@@ -22,13 +24,11 @@ use crate::popup_state::editor::{CURSOR_MARK, Editor, MAX_BYTES};
 use crate::popup_state::{Output, Popup};
 use crate::rows::{level_glyph, level_role};
 use crate::spec_changes::describe_changes;
+use crate::typed_command::build_palette;
 use crate::widgets::explanation::push_section;
 
-const NOTES_HEADING: &str = "NOTES ON THE IMPORT";
-const KEY_HINTS: [&str; 2] = [
-    "tab completes  ctrl-o $EDITOR  ctrl-a selects all  ctrl-z undo  ctrl-y redo  ctrl-n to error",
-    "tab completes  ctrl-o $EDITOR  ctrl-a selects all  ctrl-z undo  ctrl-n error",
-];
+const KEY_HINTS: [&str; 2] =
+    ["ctrl-o $EDITOR  ctrl-a selects all  ctrl-z undo  ctrl-y redo", "ctrl-o $EDITOR  ctrl-z undo"];
 
 pub(crate) fn on_key(app: &mut App, mut editor: Box<Editor>, key: KeyEvent) -> Vec<CockpitRequest> {
     let ctrl = key.modifiers.contains(KeyModifiers::CONTROL);
@@ -51,6 +51,10 @@ pub(crate) fn on_key(app: &mut App, mut editor: Box<Editor>, key: KeyEvent) -> V
             app.popups.push(Popup::Editor(editor));
             return vec![CockpitRequest::LendTerminal(program)];
         }
+        KeyCode::Char('t') if ctrl && name_path_key(&editor).is_some() => {
+            choose_path(app, editor);
+            return Vec::new();
+        }
         KeyCode::Char('n') if ctrl => editor.jump_to_error(),
         _ => {
             editor.discard_armed = false;
@@ -63,6 +67,49 @@ pub(crate) fn on_key(app: &mut App, mut editor: Box<Editor>, key: KeyEvent) -> V
     }
     app.popups.push(Popup::Editor(editor));
     Vec::new()
+}
+
+/// Says what ctrl-t does in this editor.
+fn name_path_key(editor: &Editor) -> Option<&'static str> {
+    match &editor.base {
+        Some(_) => (editor.files.len() > 1).then_some("next file"),
+        None if editor.is_foreign => Some("chooses the folder"),
+        None => (!editor.has_changes()).then_some("deploys a file or folder"),
+    }
+}
+
+fn choose_path(app: &mut App, mut editor: Box<Editor>) {
+    if editor.files.is_empty() {
+        let typed = if editor.is_foreign { "folder " } else { "deploy " };
+        let palette = build_palette(app, TextInput::with_text(typed));
+        if editor.is_foreign {
+            app.popups.push(Popup::Editor(editor));
+        }
+        app.popups.push(Popup::Palette(palette));
+    } else if editor.has_changes() {
+        app.show_notice(Severity::Warning, "deploy or undo the changes to this file first");
+        app.popups.push(Popup::Editor(editor));
+    } else {
+        editor.files.rotate_left(1);
+        edit_first_file(app, std::mem::take(&mut editor.files), editor.base.take());
+    }
+}
+
+/// Says what a text that is no service file will be deployed with.
+fn describe_foreign_text(app: &App, editor: &Editor) -> Vec<(String, TextRole)> {
+    let mut lines = vec![("ctrl-s checks the file and shows the plan.".to_owned(), TextRole::Base)];
+    if let Some(file) = editor.files.first() {
+        lines.push((
+            format!("The other files and the built images of release {} are kept.", file.release),
+            TextRole::Base,
+        ));
+        lines.extend(describe_original(file).map(|text| (text, TextRole::Notice)));
+    } else {
+        let folder =
+            if app.deploys.folder.is_empty() { "the current folder" } else { app.deploys.folder.as_str() };
+        lines.push((format!(".env and relative paths are read in {folder}"), TextRole::Base));
+    }
+    lines
 }
 
 /// Takes the text back from the operator's own editor, or reports that a program on the terminal failed.
@@ -90,10 +137,17 @@ pub(crate) fn receive_edited(app: &mut App, outcome: Result<Option<String>, Stri
 }
 
 fn submit_spec(app: &mut App, editor: Box<Editor>, chord: Chord) -> Vec<CockpitRequest> {
-    let dialog = match &editor.parsed {
-        Ok(specs) => build_deploy_dialog(app, specs, editor.plan.as_ref(), chord)
-            .map(|dialog| dialog.with_section(NOTES_HEADING, editor.import_notes())),
-        Err(errors) => {
+    let dialog = match (&editor.parsed, app.explain_detached()) {
+        (_, Some(why)) => {
+            app.show_notice(Severity::Warning, format!("cannot deploy: {why}"));
+            None
+        }
+        _ if app.deploys.running.is_some() => {
+            app.show_notice(Severity::Warning, "cannot deploy: another deploy is in progress");
+            None
+        }
+        (Ok(_), None) => Some(build_editor_dialog(app, &editor, chord)),
+        (Err(errors), None) => {
             let first = errors.0.first().map(ToString::to_string).unwrap_or_default();
             app.show_notice(Severity::Warning, format!("not a service yet: {first}"));
             None
@@ -123,14 +177,21 @@ pub(crate) fn plan_lines(
 }
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, editor: &Editor) {
-    let title = format!("{}   ctrl-s deploys, esc leaves", editor.title);
+    let name = if editor.is_foreign && editor.base.is_none() { "PASTED FILE" } else { editor.title.as_str() };
+    let title = format!("{name}   ctrl-s deploys, esc leaves");
+    let path_hint = name_path_key(editor).map(|words| format!("ctrl-t {words}  ")).unwrap_or_default();
+    let spec_hint = match &editor.parsed {
+        _ if editor.is_foreign => "",
+        Ok(_) => "tab completes  ",
+        Err(_) => "tab completes  ctrl-n to error  ",
+    };
     // The header stays visible, so that a lost quorum or an alert is noticed while typing.
     let area = split_top(area, u16::from(area.height >= 10)).1;
     let (inner, hints) = split_bottom(canvas.draw_box(area, &title, TextRole::Accent), 1);
     canvas.draw_text(
         hints,
         0,
-        format::first_fitting(&KEY_HINTS.map(str::to_owned), hints.width),
+        format::first_fitting(&KEY_HINTS.map(|keys| format!("{path_hint}{spec_hint}{keys}")), hints.width),
         TextRole::Dim,
     );
     let (text, side) = if inner.width >= 96 {
@@ -141,13 +202,20 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, editor: &Edit
     draw_text(canvas, text, editor);
     let width = usize::from(side.width);
     let mut lines: Vec<Line<'static>> = Vec::new();
+    if let Some((base, view)) = editor.base.as_ref().zip(app.view.as_ref())
+        && let Some(text) = base.describe_newer_change(view, &app.clock)
+    {
+        push_section(&mut lines, canvas.theme, width, "OUTDATED", &[(text, TextRole::Critical)]);
+    }
     match &editor.parsed {
         Err(errors) => {
             let items: Vec<_> = errors.0.iter().map(|e| (e.to_string(), TextRole::Critical)).collect();
             push_section(&mut lines, canvas.theme, width, &format::count_noun(items.len(), "error"), &items);
         }
+        Ok(_) if editor.is_foreign => {
+            push_section(&mut lines, canvas.theme, width, "PLAN", &describe_foreign_text(app, editor));
+        }
         Ok(specs) => {
-            push_section(&mut lines, canvas.theme, width, NOTES_HEADING, &editor.import_notes());
             let changes = describe_changes(specs, app.view.as_deref());
             push_section(&mut lines, canvas.theme, width, "CHANGES", &changes);
             let plan = plan_lines(editor.plan.as_ref(), canvas.theme);

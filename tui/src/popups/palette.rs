@@ -10,6 +10,7 @@ use quorate_view::Severity;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
+use crate::actions::deploy::ask_to_deploy_path;
 use crate::actions::logs::show_group_logs;
 use crate::actions::places::{run_line, run_own_command};
 use crate::actions::services::{ask_migrate, ask_scale};
@@ -48,7 +49,9 @@ pub(crate) fn on_key(app: &mut App, mut palette: Palette, key: KeyEvent) -> Vec<
         }
         (KeyCode::Down, _) if palette.recalled > 0 => palette = recall_command(app, palette.recalled - 1),
         (KeyCode::Tab, Some(offer)) => {
-            palette = build_palette(app, TextInput::with_text(&format!("{} ", offer.text)));
+            // A path continues after a folder.
+            let space = if offer.text.ends_with('/') { "" } else { " " };
+            palette = build_palette(app, TextInput::with_text(&format!("{}{space}", offer.text)));
         }
         (KeyCode::Down, Some(_)) => palette.selected = (palette.selected + 1).min(palette.offers.len() - 1),
         (KeyCode::Up | KeyCode::BackTab, _) => palette.selected = palette.selected.saturating_sub(1),
@@ -119,6 +122,8 @@ fn run_offer(app: &mut App, offer: Offer) -> Vec<CockpitRequest> {
             let input = TextInput::with_text(&format!("{} ", offer.text));
             app.popups.push(Popup::Palette(build_palette(app, input)));
         }
+        OfferedAction::Deploy(input) => ask_to_deploy_path(app, input),
+        OfferedAction::UseFolder(folder) => app.deploys.folder = folder,
         OfferedAction::Theme(name) => app.choose_theme(name),
         OfferedAction::Refused => {
             app.show_notice(Severity::Warning, format!("{}: {}", offer.text, offer.help));
@@ -132,6 +137,8 @@ fn look_from(app: &mut App, request: CockpitRequest) -> Vec<CockpitRequest> {
     let ends_demo = app.settings.leaving_ends_all && matches!(request, CockpitRequest::SwitchCluster(_));
     let denial =
         ends_demo.then(|| "this cockpit runs a demo; open another with quorate --context NAME".to_owned());
+    let hides_deploy = app.deploys.running.is_some() && matches!(request, CockpitRequest::SwitchCluster(_));
+    let denial = denial.or_else(|| hides_deploy.then(|| "a deploy is in progress".to_owned()));
     if let Some(why) = app.explain_detached().or(denial) {
         app.show_notice(Severity::Warning, format!("cannot switch: {why}"));
         return Vec::new();

@@ -44,6 +44,7 @@ fn confirming_keys(request: &CockpitRequest) -> Option<&'static [&'static str]> 
             action: DemoAction::Thaw | DemoAction::Heal | DemoAction::Revive,
             ..
         } => &["y", "t", "h", "r"],
+        CockpitRequest::Deploy(quorate_tui::DeployRequest::Run { .. }) => &["y", "ctrl-x"],
         CockpitRequest::ControlDemoNode { .. } | CockpitRequest::StopNode => &["y"],
         _ => return None,
     })

@@ -219,18 +219,6 @@ fn text_that_was_meant_for_a_failed_shell_runs_no_command() {
 }
 
 #[test]
-fn the_editor_translates_a_compose_file_and_shows_the_notes() {
-    let mut cockpit = Keys::over(healthy(), 200, 45);
-    cockpit.all(&["d", "ctrl-a"]);
-    cockpit.take(Msg::Paste("name: blog\r\nservices:\r\n  db:\r\n    tty: true\r\n    image: db:$V".into()));
-    assert_shows(&cockpit, &["1 error", "line 5", "reads no .env"]);
-    cockpit.all(&["backspace", "backspace", "type:16"]);
-    assert_shows(&cockpit, &["NOTES ON THE IMPORT", "line 4: services.db.tty", "blog-db"]);
-    cockpit.press("ctrl-s");
-    assert_shows(&cockpit, &["deploy blog-db", "tty is dropped"]);
-}
-
-#[test]
 fn plain_lines_have_the_words_of_the_screen_and_no_drawing() {
     let view = fixtures::drain();
     let mut cockpit = Keys::over(fixtures::drain(), 300, 35);

@@ -5,6 +5,7 @@ mod board;
 mod choices;
 mod data;
 mod demo_tour;
+mod deploys;
 mod drawn;
 #[path = "../fixtures/mod.rs"]
 mod fixtures;

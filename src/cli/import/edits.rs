@@ -1,0 +1,252 @@
+//! Takes the text of the cockpit's editor in place of files, and stores the source of each release for later edits.
+
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_cockpit::command_line::{HandedInput, ProjectEdit, with_cockpit};
+use quorate_cockpit::project_source::ProjectSource;
+use quorate_import::{
+    BuildChoice, BuildRequest, ForeignFormat, ImportOptions, Imported, InputFile, find_pinned_node,
+    import_files,
+};
+use quorate_model::asset::MAX_CONFIG_BYTES;
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::ServiceSpec;
+use quorate_proto::config_service_client::ConfigServiceClient;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::{PutConfigRequest, SOURCE_PREFIX, WriteOptions};
+use quorate_view::ClusterView;
+
+use super::host::{find_compose_file, make_absolute};
+use super::source_host::SourceHost;
+use super::{ForeignFiles, GivenFiles, TranslationArgs, print_notes, refusal_error, shorten_path};
+use crate::client::{ApiClient, write_call};
+use crate::releases::fetch::fetch_releases;
+
+const STORE_TIMEOUT: Duration = Duration::from_secs(15);
+const DEPLOY_THE_FOLDER: &str = "make this change in the project's folder, and deploy that";
+
+fn list_compose_files(source: &ProjectSource) -> Vec<InputFile> {
+    let read =
+        |path: &String| Some(InputFile { path: path.clone(), text: source.find_text(path)?.text.clone() });
+    source.compose_files.iter().filter_map(read).collect()
+}
+
+fn is_member(spec: &ServiceSpec, project: &str) -> bool {
+    spec.group.as_ref().is_some_and(|group| group.as_str() == project)
+}
+
+impl TranslationArgs {
+    pub(crate) fn take_input(&self, input: HandedInput) -> Result<GivenFiles, ApiError> {
+        match input {
+            HandedInput::Text { text, folder } => self.take_text(text, &folder),
+            HandedInput::Edit(edit) => self.take_edit(edit).map(GivenFiles::Foreign),
+        }
+    }
+
+    fn take_text(&self, text: String, folder: &Path) -> Result<GivenFiles, ApiError> {
+        let has_name = text.lines().any(|line| line.starts_with("name:") || line.contains("\"name\":"));
+        let shown = make_absolute(folder)?;
+        let given = self.classify_files(vec![InputFile { path: format!("{shown}/"), text }], &[], false)?;
+        if let GivenFiles::Foreign(files) = &given {
+            if !folder.is_dir() {
+                return Err(ApiError::usage(
+                    format!("{shown} is not a folder"),
+                    "choose another with ctrl-t",
+                ));
+            }
+            // Every pasted project would be called `root`, replace the one before, and miss its volumes.
+            if files.is_compose() && !has_name && find_compose_file(folder).is_none() {
+                return Err(ApiError::usage(
+                    format!("the Compose file has no name, and {shown} is not the folder of a project"),
+                    "add a line such as name: shop, with the name that it has under Compose, or choose its folder with ctrl-t",
+                ));
+            }
+            with_cockpit(|call| call.deploy.folder = Some(shown));
+        }
+        Ok(given)
+    }
+
+    fn take_edit(&self, edit: Box<ProjectEdit>) -> Result<ForeignFiles, ApiError> {
+        let recorded = edit.edited.options.clone();
+        let options = Box::new(ImportOptions {
+            name: Some(edit.edited.project.clone()),
+            is_folder: recorded.is_folder,
+            is_archive: recorded.is_archive,
+            builds: if recorded.builds_all { BuildChoice::All } else { BuildChoice::Needed },
+            allows_any_node: recorded.allows_any_node,
+            folders_as_volumes: recorded.folders_as_volumes,
+            node: recorded.node,
+            profiles: recorded.profiles,
+            env_files: recorded.env_files,
+            variables: recorded.variables,
+            ..self.to_options()?
+        });
+        let files = list_compose_files(&edit.edited);
+        Ok(ForeignFiles { edit: Some(edit), ..ForeignFiles::new(ForeignFormat::Compose, files, options) })
+    }
+}
+
+impl ForeignFiles {
+    /// The node that an edited project is tied to. It has the project's paths, wherever the edit is made.
+    pub(super) fn find_edited_node(&self, view: &ClusterView) -> Option<String> {
+        let project = &self.edit.as_ref()?.released.project;
+        view.list_specs().filter(|spec| is_member(spec, project)).find_map(find_pinned_node)
+    }
+
+    /// Takes the builds, files and folders that an edit leaves alone out of the deploy. Returns the configurations that
+    /// keep their deployed versions, as `NAME@VERSION`.
+    pub(super) fn keep_unedited(&self, imported: &mut Imported) -> Result<Vec<String>, ApiError> {
+        let Some(ProjectEdit { released, .. }) = self.edit.as_deref() else { return Ok(Vec::new()) };
+        let variables = released.options.variables.clone();
+        let options = ImportOptions { variables, ..ImportOptions::clone(&self.options) };
+        let host = SourceHost::new(released, None);
+        let before = import_files(self.format, &list_compose_files(released), &options, Some(&host))
+            .map_err(|refusals| refusal_error(&refusals))?;
+        let is_built = |build: &BuildRequest| {
+            build.deployed_image.is_some()
+                && before.builds.iter().any(|old| old.service == build.service && old.recipe == build.recipe)
+        };
+        if let Some(build) = imported.builds.iter().find(|build| !is_built(build)) {
+            let message = format!(
+                "the edit needs a new image of {}, and a release has no sources to build",
+                build.service
+            );
+            return Err(ApiError::rejected(message, DEPLOY_THE_FOLDER));
+        }
+        imported.builds.clear();
+        imported.skipped_builds.clear();
+        imported.missing_folders.retain(|path| !before.missing_folders.contains(path));
+        let members = options.deployed.iter().filter(|spec| is_member(spec, &released.project));
+        let deployed = Vec::from_iter(members.flat_map(|spec| spec.assets.stored_configs()));
+        let mut kept = Vec::new();
+        for config in std::mem::take(&mut imported.configs) {
+            let versions =
+                deployed.iter().filter(|used| used.name.as_str() == config.name).map(|used| used.version);
+            match versions.max().filter(|_| before.configs.contains(&config)) {
+                Some(version) => kept.push(format!("{}@{version}", config.name)),
+                None if released.has_placeholder(&config.path) => {
+                    let message = format!("the edit needs the content of {}", shorten_path(&config.path));
+                    return Err(ApiError::rejected(message, DEPLOY_THE_FOLDER));
+                }
+                None => imported.configs.push(config),
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Stores what an accepted deploy was translated from. `release` is 0 if the deploy changed nothing.
+    pub(crate) async fn store_source(&mut self, client: &mut ApiClient, project: &str, release: u64) {
+        let has_releases = self.options.level.is_some_and(|level| level >= FeatureLevel::V0_13);
+        let Some(mut source) = self.source.take().filter(|_| has_releases) else { return };
+        let warn = |note: String| {
+            with_cockpit(|call| call.deploy.must_be_read = true);
+            print_notes(&[note]);
+        };
+        if let Some((version, text)) = self.edit.take().and_then(|edit| edit.stored_variables)
+            && let Err(error) =
+                put_secret(client, format!("{project}.env"), text.into_bytes(), Some(version)).await
+        {
+            warn(format!(
+                "{project}.env was not updated, so the next deploy will undo this edit: {}",
+                error.message
+            ));
+        }
+        project.clone_into(&mut source.project);
+        source.release = release;
+        if release == 0 {
+            let Ok(list) = fetch_releases(client, project).await else { return };
+            source.release = list.candidate.as_ref().map_or(list.current, |candidate| candidate.number);
+        }
+        let bytes = serde_json::to_vec(&source).unwrap_or_default();
+        let why = if bytes.len() > MAX_CONFIG_BYTES {
+            format!("its Compose files and variables have more than {} KiB", MAX_CONFIG_BYTES >> 10)
+        } else {
+            match put_secret(client, format!("{SOURCE_PREFIX}{project}"), bytes, None).await {
+                Err(error) if error.code != ErrorCode::Denied => error.message,
+                _ => return,
+            }
+        };
+        warn(format!("this release cannot be edited in the cockpit: {why}"));
+    }
+}
+
+async fn put_secret(
+    client: &mut ApiClient,
+    config: String,
+    bytes: Vec<u8>,
+    replaces: Option<u64>,
+) -> Result<(), ApiError> {
+    let options = Some(WriteOptions { expected_plan: String::new(), ..client.write_options() });
+    let request =
+        PutConfigRequest { config, hold: true, options, value: bytes.into(), secret: true, replaces };
+    let put = async { write_call!(client, ConfigServiceClient::put_config, request).map(drop) };
+    tokio::time::timeout(STORE_TIMEOUT, put)
+        .await
+        .unwrap_or_else(|_| Err(ApiError::failed("no answer came", "")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PROJECT: &str = "name: shop\nservices:\n  web:\n    build: .\n    env_file: [.env]\n    \
+                           volumes: ['./site.conf:/etc/site.conf:ro']\n";
+
+    /// Releases the project, deletes its folder, and translates an edit of one file.
+    fn edit_release(name: &str, text: &str) -> Result<(Imported, Vec<String>), ApiError> {
+        let folder = tempfile::tempdir().unwrap();
+        let files = [
+            ("compose.yaml", PROJECT),
+            (".env", "SPEED=slow\n"),
+            ("site.conf", "a"),
+            ("Dockerfile", "FROM scratch"),
+        ];
+        for (name, text) in files {
+            std::fs::write(folder.path().join(name), text).unwrap();
+        }
+        let args = TranslationArgs::default();
+        let GivenFiles::Foreign(mut first) = args.read_files(&[folder.path().to_owned()])? else {
+            panic!("not Compose")
+        };
+        first
+            .options
+            .built_images
+            .insert("web".to_owned(), "localhost/quorate-build/shop/web:abc".to_owned());
+        let deployed = first.translate("n1".to_owned())?.0.services;
+        let released = *first.source.unwrap();
+        let edited = released.with_edit(folder.path().join(name).to_str().unwrap(), text);
+        drop(folder);
+        let mut second =
+            args.take_edit(Box::new(ProjectEdit { released, edited, stored_variables: None }))?;
+        second.options.deployed = deployed;
+        let mut imported = second.translate("n1".to_owned())?.0;
+        let kept = second.keep_unedited(&mut imported)?;
+        Ok((imported, kept))
+    }
+
+    #[test]
+    fn an_edit_of_a_variable_keeps_the_built_image_and_the_mounted_file_without_the_folder() {
+        let (imported, kept) = edit_release(".env", "SPEED=fast\n").unwrap();
+        assert!(imported.text.contains("shop/web:abc") && imported.builds.is_empty(), "{}", imported.text);
+        assert_eq!(kept, ["shop-site.conf@0"]);
+        assert_eq!(imported.configs.len(), 1);
+        assert_eq!(imported.configs[0].bytes, b"SPEED=fast\n");
+    }
+
+    #[test]
+    fn an_edit_that_needs_a_build_is_refused() {
+        let text = PROJECT.replace(": .\n", ": {context: ., target: test}\n");
+        assert_eq!(edit_release("compose.yaml", &text).unwrap_err().code, ErrorCode::Rejected);
+    }
+
+    #[test]
+    fn a_pasted_project_is_named_only_after_the_folder_of_a_project() {
+        let folder = tempfile::tempdir().unwrap();
+        let paste =
+            || TranslationArgs::default().take_text("services: {web: {image: a}}".to_owned(), folder.path());
+        assert!(paste().is_err());
+        std::fs::write(folder.path().join("compose.yaml"), "").unwrap();
+        assert!(paste().is_ok());
+    }
+}

@@ -1,0 +1,107 @@
+//! What a release of a Compose project was translated from, so that it can be edited on any machine.
+//!
+//! A deploy stores this as a version of one secret for each project, which only admins may read and write. Of a mounted
+//! file it holds only a placeholder, because the cluster has the content as a configuration already.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_model::env_file::{EnvSyntax, Variables};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedFile {
+    pub text: String,
+    pub mode: u32,
+    pub is_placeholder: bool,
+}
+
+/// The result of reading each path.
+pub type RecordedReads = BTreeMap<String, Result<Option<RecordedFile>, String>>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProjectSource {
+    pub project: String,
+    pub release: u64,
+    /// The machine that has the project's folder.
+    pub host: String,
+    /// The files that the deploy named.
+    pub compose_files: Vec<String>,
+    /// The files of variables, with `.env` first.
+    pub variable_files: Vec<String>,
+    pub options: RecordedOptions,
+    pub texts: RecordedReads,
+    pub mounted_files: RecordedReads,
+    /// For each mounted path, true if it is a small folder.
+    pub mounted_folders: BTreeMap<String, Result<bool, String>>,
+    pub missing: BTreeMap<String, bool>,
+    pub real_paths: BTreeMap<String, Option<String>>,
+    pub listings: BTreeMap<String, Result<Vec<String>, String>>,
+    /// The paths for which the project's stored variables stood in.
+    pub stored: BTreeSet<String>,
+}
+
+/// The options of the translation that do not come from the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RecordedOptions {
+    pub is_folder: bool,
+    pub is_archive: bool,
+    pub builds_all: bool,
+    pub allows_any_node: bool,
+    pub folders_as_volumes: bool,
+    pub node: Option<String>,
+    pub profiles: Vec<String>,
+    pub env_files: Vec<String>,
+    /// The part of the caller's environment that the files may refer to.
+    pub variables: Variables,
+}
+
+impl ProjectSource {
+    pub fn find_text(&self, path: &str) -> Option<&RecordedFile> {
+        self.texts.get(path)?.as_ref().ok()?.as_ref().filter(|file| !file.is_placeholder)
+    }
+
+    pub fn set_text(&mut self, path: &str, text: String) {
+        let mode = self.find_text(path).map_or(0o600, |file| file.mode);
+        self.texts.insert(path.to_owned(), Ok(Some(RecordedFile { text, mode, is_placeholder: false })));
+    }
+
+    /// True if the content of this path was not recorded.
+    pub fn has_placeholder(&self, path: &str) -> bool {
+        let is_file = |reads: &RecordedReads| matches!(reads.get(path), Some(Ok(Some(_))));
+        self.find_text(path).is_none()
+            && (is_file(&self.texts)
+                || is_file(&self.mounted_files)
+                || self.mounted_folders.get(path) == Some(&Ok(true)))
+    }
+
+    /// Returns the source with one file replaced.
+    #[must_use]
+    pub fn with_edit(&self, path: &str, text: &str) -> Self {
+        let mut edited = self.clone();
+        if self.variable_files.iter().any(|file| file == path) {
+            // The recorded environment takes precedence over the file, and would cancel the edit.
+            let parse = |text: &str| EnvSyntax::Dotenv.parse(text.as_bytes()).unwrap_or_default();
+            let before = self.find_text(path).map(|file| parse(&file.text)).unwrap_or_default();
+            let after = parse(text);
+            edited.options.variables.retain(|name, _| before.get(name) == after.get(name));
+        }
+        edited.set_text(path, text.to_owned());
+        edited
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edited_variable_is_no_longer_taken_from_the_recorded_environment() {
+        let mut source = ProjectSource { variable_files: vec!["/a/.env".to_owned()], ..Default::default() };
+        source.set_text("/a/.env", "TAG=1\nMODE=slow\n".to_owned());
+        source.options.variables = ["TAG", "MODE"].map(|name| (name.to_owned(), "x".to_owned())).into();
+        let edited = source.with_edit("/a/.env", "TAG=1\nMODE=fast\n");
+        assert_eq!(Vec::from_iter(edited.options.variables.into_keys()), ["TAG"]);
+    }
+}
