@@ -10,14 +10,10 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::spec::SpecDefaults;
 use quorate_paint::chord::Chord;
 use quorate_paint::clock::LocalClock;
-use quorate_paint::graph::{LoadGraph, LoadKind};
 use quorate_paint::labels::ClusterNames;
 use quorate_paint::theme::{Theme, ThemeError};
 use quorate_status::Situation;
-use quorate_view::{
-    ClusterKind, ClusterView, InstanceView, NodeState, NodeView, OperationView, Outlook, ServiceView,
-    Severity,
-};
+use quorate_view::{ClusterKind, ClusterView, NodeState, NodeView, Outlook, ServiceView, Severity};
 
 use crate::board::Board;
 use crate::demo_tour::DemoTour;
@@ -32,8 +28,7 @@ use crate::popup_state::Popup;
 use crate::popup_state::editor::Editor;
 use crate::popup_state::picker::Picker;
 use crate::queries::QueryState;
-use crate::rows::cells::STALE_DATA_MS;
-use crate::rows::{CellContext, RowSubject};
+use crate::rows::RowSubject;
 use crate::settings::CockpitSettings;
 use crate::side_fates::{FateCounts, count_fates};
 use crate::split::{Side, is_split, list_sides};
@@ -379,37 +374,6 @@ impl App {
         id
     }
 
-    /// Returns the age of the view. A recorded view does not age.
-    pub(crate) fn view_age_ms(&self) -> u64 {
-        if self.past.is_some() { 0 } else { self.now_ms.saturating_sub(self.received_ms) }
-    }
-
-    pub(crate) fn cell_context<'a>(&self, view: &'a ClusterView) -> CellContext<'a> {
-        CellContext {
-            view,
-            age_ms: self.view_age_ms(),
-            certain: self.is_certain(view),
-            glyphs: self.theme.glyphs,
-            clock: self.clock.clone(),
-        }
-    }
-
-    /// How old the newest report of the leader is.
-    pub(crate) fn data_age_ms(&self, view: &ClusterView) -> u64 {
-        view.standing.data_age_ms.saturating_add(self.view_age_ms())
-    }
-
-    /// True if the view is reliable enough to show anything as healthy: it has a quorum, and its data are fresh.
-    pub(crate) fn is_certain(&self, view: &ClusterView) -> bool {
-        let is_connected = matches!(
-            self.connection,
-            ClusterConnection::Attached { .. } | ClusterConnection::Connecting { .. }
-        );
-        view.standing.quorum
-            && (is_connected || self.past.is_some())
-            && self.data_age_ms(view) < STALE_DATA_MS
-    }
-
     /// The panes of the screen, in the order of the tab key.
     pub(crate) fn screen_panes(&self) -> Vec<Pane> {
         let tables: &[TableId] = match self.location.screen {
@@ -514,10 +478,6 @@ impl App {
         self.rebuild_tables(false);
     }
 
-    pub(crate) fn find_job(&self, name: &ServiceName) -> Option<&quorate_view::JobView> {
-        self.view.as_ref()?.jobs.get(name).map(AsRef::as_ref)
-    }
-
     fn rebuild_tables(&mut self, keeps_order: bool) {
         let Some(view) = self.view.clone() else { return };
         let about = self.table_scope();
@@ -549,26 +509,6 @@ impl App {
         let knows_auto_sync =
             self.view.as_ref().is_some_and(|view| view.cluster.level >= FeatureLevel::V0_13);
         SpecDefaults { replicas, knows_auto_sync, ..self.settings.spec_defaults.clone() }
-    }
-
-    pub(crate) fn find_node(&self, name: &NodeId) -> Option<&NodeView> {
-        self.view.as_ref()?.nodes.get(name).map(|n| &**n)
-    }
-
-    pub(crate) fn find_service(&self, name: &ServiceName) -> Option<&ServiceView> {
-        self.view.as_ref()?.services.get(name).map(|s| &**s)
-    }
-
-    pub(crate) fn graph_load(&self, kind: LoadKind, nodes: &[&NodeView]) -> LoadGraph {
-        LoadGraph::of_nodes(self.view.as_deref(), &self.outlook, kind, nodes)
-    }
-
-    pub(crate) fn find_instance(&self, key: &str) -> Option<&InstanceView> {
-        self.view.as_ref()?.instances.get(key).map(|i| &**i)
-    }
-
-    pub(crate) fn find_operation(&self, id: quorate_model::ids::OperationId) -> Option<&OperationView> {
-        self.view.as_ref()?.operations.get(&id).map(|o| &**o)
     }
 }
 

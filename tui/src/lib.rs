@@ -67,6 +67,7 @@ mod typed_command;
 mod typed_paths;
 mod typed_places;
 mod update;
+mod view_lookups;
 mod widgets;
 
 pub use app::App;
