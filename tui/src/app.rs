@@ -399,6 +399,8 @@ impl App {
             ScreenId::Job(_) => return vec![Pane::Table(TableId::JobRuns)],
             ScreenId::Raft | ScreenId::Graphs => return vec![Pane::Facts],
             // Likewise for the panes that the incident layout omits on a small screen.
+            ScreenId::Overview if self.is_in_minority() && self.is_compact_split() => &[TableId::TopServices],
+            ScreenId::Overview if self.is_in_minority() => &[TableId::Countdowns],
             ScreenId::Overview if self.is_compact_split() => &[TableId::TopServices, TableId::Timeline],
             ScreenId::Overview if self.size.1 < ROOMY_HEIGHT => &[TableId::Countdowns, TableId::Timeline],
             ScreenId::Overview => {

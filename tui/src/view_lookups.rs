@@ -8,6 +8,7 @@ use crate::app::App;
 use crate::msg::ClusterConnection;
 use crate::rows::CellContext;
 use crate::rows::cells::STALE_DATA_MS;
+use crate::split::side_has_quorum;
 
 impl App {
     /// Returns the age of the view. A recorded view does not age.
@@ -39,6 +40,11 @@ impl App {
         view.standing.quorum
             && (is_connected || self.past.is_some())
             && self.data_age_ms(view) < STALE_DATA_MS
+    }
+
+    /// True if the view comes from a side with too few voters for a quorum.
+    pub(crate) fn is_in_minority(&self) -> bool {
+        self.view.iter().flat_map(|view| &view.links.sides).any(|side| side.mine && !side_has_quorum(side))
     }
 
     pub(crate) fn find_job(&self, name: &ServiceName) -> Option<&JobView> {

@@ -25,8 +25,6 @@ pub(crate) const COLUMNS: &[Column<InstanceView>] = &[
     number_column("CPU", 5, 5, cpu_cell, |i| descending_key(u64::from(i.usage.cpu.0))),
     number_column("MEM", 5, 5, memory_cell, |i| descending_key(i.usage.memory.0)),
     number_column("RESTARTS", 8, 3, restarts_cell, |i| descending_key(u64::from(i.restarts))),
-    number_column("PID", 7, 6, pid_cell, |i| ascending_key(u64::from(i.pid.unwrap_or(0)))),
-    text_column("TOKEN", 9, 7, token_cell, |i| text_key(i.token.clone().unwrap_or_default())),
     number_column("VER", 4, 1, version_cell, |i| descending_key(i.version.0)),
     text_column("WHY", 0, 0, why_cell, |i| text_key(&i.why.verdict)),
 ];
@@ -121,14 +119,6 @@ fn memory_cell(i: &InstanceView, _: &CellContext<'_>) -> Cell {
 
 fn restarts_cell(i: &InstanceView, _: &CellContext<'_>) -> Cell {
     Cell::new(i.restarts.to_string(), if i.restarts > 0 { TextRole::Warning } else { TextRole::Dim })
-}
-
-fn pid_cell(i: &InstanceView, _: &CellContext<'_>) -> Cell {
-    Cell::new(i.pid.map_or_else(|| "-".into(), |pid| pid.to_string()), TextRole::Dim)
-}
-
-fn token_cell(i: &InstanceView, _: &CellContext<'_>) -> Cell {
-    Cell::new(i.token.clone().unwrap_or_else(|| "-".into()), TextRole::Dim)
 }
 
 fn why_cell(i: &InstanceView, ctx: &CellContext<'_>) -> Cell {

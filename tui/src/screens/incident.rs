@@ -1,5 +1,5 @@
 //! The home screen while the cluster is split: a picture of the sides, the choices of the most urgent decision, what stops
-//! and why, and the timeline.
+//! and why, and the timeline. A minority knows only what stops, so it has no other table.
 
 use quorate_paint::format;
 use quorate_paint::pane_heights::{PaneRows, share_rows};
@@ -27,6 +27,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     let decision = DecisionPane::of(app, view);
     let decision_height = decision.as_ref().map_or(0, |decision| decision.height(area.width));
     let is_compact = app.is_compact_split();
+    let is_minority = app.is_in_minority();
     let step = describe_urgent_step(view, ctx.age_ms)
         .or_else(|| describe_power_off(view, ctx.age_ms).filter(|_| is_compact || decision.is_none()));
     let step_height = u16::from(step.is_some());
@@ -36,8 +37,11 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     // A table that has the focus keeps three rows.
     let kept = if is_on_picture { 0 } else { 3 };
     let left = area.height.saturating_sub(decision_height + step_height + kept).max(MIN_PICTURE_HEIGHT);
-    let most =
-        if roomy { left.min(area.height / 2) } else { left.min(area.height * 2 / 3 + u16::from(is_compact)) };
+    let most = if roomy && !is_minority {
+        left.min(area.height / 2)
+    } else {
+        left.min(area.height * 2 / 3 + u16::from(is_compact))
+    };
     // The picture gets an empty row above and below it if the screen is high enough.
     let margin = u16::from(roomy && picture.full_height() + 2 <= most);
     let (top, area) = split_top(area, picture.full_height().min(most) + 2 * margin);
@@ -54,14 +58,19 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     }
 
     let tall = table::row_height(RowKind::Countdowns, rest.width);
-    let count = |id: TableId| if roomy { app.count_rows(id) } else { 0 };
+    let count = |id: TableId| if roomy && !is_minority { app.count_rows(id) } else { 0 };
     let countdowns = if is_compact { 0 } else { app.count_rows(TableId::Countdowns) };
-    let soon = PaneRows::for_table(countdowns * tall, 3 * tall, 12 * tall);
+    let soon = PaneRows::for_table(
+        countdowns * tall,
+        3 * tall,
+        if is_minority { rest.height.max(3 * tall) } else { 12 * tall },
+    );
     let listed =
         app.tables.get(&TableId::TopServices).map_or(0, |table| table.rows.len().clamp(1, 1_000) as u16);
     let services = PaneRows::for_table(listed.min(count(TableId::TopServices)), 2, 12);
     let running = PaneRows::for_plain_table(count(TableId::Running), 1, 4);
-    let happened = PaneRows::for_plain_table(app.count_rows(TableId::Timeline).max(1), 2, u16::MAX);
+    let events = if is_minority { 0 } else { app.count_rows(TableId::Timeline).max(1) };
+    let happened = PaneRows::for_plain_table(events, 2, u16::MAX);
     let panes = [
         (TableId::Countdowns, "WHAT STOPS, STARTS OR STAYS, AND WHY", soon),
         (TableId::TopServices, "[3] SERVICES", services),

@@ -64,6 +64,11 @@ fn render_answer(app: &App, subject: &RowSubject, width: usize, is_brief: bool) 
     }
     if !is_brief {
         push_section(&mut lines, &app.theme, width, "FORECAST", &explain_forecasts(app, subject));
+        if let RowSubject::Instance(key) = subject
+            && let Some(pid) = app.find_instance(key).and_then(|instance| instance.pid)
+        {
+            push_section(&mut lines, &app.theme, width, "PROCESS", &[(format!("pid {pid}"), TextRole::Base)]);
+        }
     }
     lines
 }

@@ -84,6 +84,16 @@ fn three_whole_lines_say_what_happened_where_you_are_and_what_to_do() {
 }
 
 #[test]
+fn a_minority_has_only_the_table_of_what_stops() {
+    for (width, height) in SIZES {
+        let screen = Keys::over(fixtures::split(), width, height).screen();
+        assert!(screen.contains("WHAT STOPS"), "{screen}");
+        assert!(!screen.contains("[3] SERVICES") && !screen.contains("TIMELINE"), "{screen}");
+    }
+    assert!(Keys::over(seen_by_the_majority(), 200, 50).screen().contains("TIMELINE"));
+}
+
+#[test]
 fn a_minority_that_still_claims_a_quorum_is_never_drawn_with_one() {
     let mut view = fixtures::split();
     (view.standing.quorum, view.standing.lease_left_ms) = (true, 2_000);
