@@ -10,6 +10,7 @@ use crate::command_table::ALL;
 use crate::commands;
 use crate::commands::{ANY, CommandEntry, UiCommand};
 use crate::location::Pane;
+use crate::places::backup_rows::name_backup_unit;
 use crate::popup_state::{ActionMenu, MenuRow};
 use crate::rows::RowSubject;
 use crate::subjects::describe_subject;
@@ -33,6 +34,7 @@ pub(crate) fn build_menu(app: &App) -> ActionMenu {
     let is_offered = |entry: &&CommandEntry| match subject {
         RowSubject::Nothing => WITHOUT_SUBJECT.contains(&entry.cmd),
         _ if entry.cmd == UiCommand::Graphs => marked.is_none() && app.find_graph_subject(&subject).is_some(),
+        _ if matches!(entry.cmd, UiCommand::BackUp | UiCommand::Restore) => true,
         _ => entry.any_of & commands::SUBJECTS != 0 && entry.any_of & (ANY | commands::LIST) == 0,
     };
     let own = ALL.iter().filter(is_offered).map(|entry| entry.cmd);
@@ -100,6 +102,13 @@ fn name_subject(app: &App, subject: &RowSubject) -> String {
     describe_subject(app, subject).map(|(name, ..)| name).unwrap_or_default()
 }
 
+fn name_data(app: &App, subject: Option<&RowSubject>) -> String {
+    match (&app.view, subject.map(|subject| app.list_backup_targets(subject)).as_deref()) {
+        (Some(view), Some([data])) => name_backup_unit(view, data).to_owned(),
+        _ => "NAME".to_owned(),
+    }
+}
+
 /// Returns the instance of a service that has exactly one.
 fn find_sole_slot(app: &App, service: &str) -> Option<String> {
     let prefix = format!("{service}/");
@@ -150,6 +159,8 @@ fn describe_action(app: &App, cmd: UiCommand, subject: Option<&RowSubject>) -> (
         C::ResumeJob => row("resume the schedule", format!("job resume {name}")),
         C::CancelRun => row("cancel the run", format!("job cancel {name}")),
         C::ChooseData => row(&format!("choose the data of {name}"), format!("state {name}")),
+        C::BackUp => row("back up its data now", format!("backups {} --now", name_data(app, subject))),
+        C::Restore => row("restore a backup", format!("state {} --restore ID", name_data(app, subject))),
         C::Migrate if matches!(subject, Some(RowSubject::Instance(_))) => {
             row("move it to another node", format!("migrate {name}"))
         }

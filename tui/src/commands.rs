@@ -161,9 +161,9 @@ mod tests {
         for (at, entry) in ALL.iter().enumerate() {
             let others = &ALL[at + 1..];
             assert!(others.iter().all(|other| other.name != entry.name), "{}", entry.name);
-            // Opening is the first row of the menu of actions, so it needs no key. Releases share that of the rollback.
+            // Opening and restoring are in the menu of actions. Releases share that of the rollback.
             let has_key =
-                !entry.keys.is_empty() || matches!(entry.cmd, UiCommand::OpenDetail | UiCommand::Releases);
+                !entry.keys.is_empty() || matches!(entry.cmd, UiCommand::OpenDetail | UiCommand::Releases | UiCommand::Restore);
             assert!(has_key && !entry.help.is_empty(), "{}", entry.name);
         }
     }

@@ -6,6 +6,7 @@ use quorate_paint::input::TextInput;
 use quorate_view::{NodeState, Severity};
 
 use crate::action_menu::{build_menu, opens_directly};
+use crate::actions::backups::{ask_backup, pick_backup};
 use crate::actions::cluster::{ask_cancel, ask_quit, ask_silence, leave_cockpit};
 use crate::actions::logs::{save_log, search_logs, show_logs, show_moment_logs};
 use crate::actions::edit::{edit_selection, write_spec};
@@ -181,6 +182,7 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::Logs => go_to_screen(app, ScreenId::Logs),
         UiCommand::Links => go_to_screen(app, ScreenId::Links),
         UiCommand::Fencing => go_to_screen(app, ScreenId::Fencing),
+        UiCommand::Backups => go_to_screen(app, ScreenId::Place(Place::Backups)),
         UiCommand::NextPane => move_focus(app, 1),
         UiCommand::PreviousPane => move_focus(app, -1),
         UiCommand::Down => move_cursor(app, 1),
@@ -276,6 +278,8 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::Variables => return edit_selection(app, true),
         UiCommand::Scale => services::prompt_scale(app),
         UiCommand::ChooseData => data::pick_data(app),
+        UiCommand::BackUp => ask_backup(app, by),
+        UiCommand::Restore => pick_backup(app),
         UiCommand::Switchover => primaries::pick_successor(app),
         UiCommand::Migrate => services::pick_migration(app),
         UiCommand::Promote | UiCommand::Pause | UiCommand::Resume | UiCommand::UndoRollout => {

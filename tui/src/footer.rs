@@ -29,6 +29,7 @@ type Button = (Line<'static>, Option<ClickTarget>);
 fn list_usual_commands(screen: &ScreenId, subject: &RowSubject) -> &'static [UiCommand] {
     use UiCommand as C;
     match (screen, subject) {
+        (ScreenId::Place(Place::Backups), _) => &[C::BackUp],
         (ScreenId::Place(Place::Incidents), _) => &[C::ShowLogs, C::CopySummary],
         (ScreenId::Logs | ScreenId::Place(_) | ScreenId::Raft, _) => &[],
         (ScreenId::Releases(_), _) => &[C::Mark, C::Rollback, C::ShowLogs, C::Deploy],
@@ -86,6 +87,7 @@ fn key_hint(canvas: &Canvas<'_>, app: &App, cmd: UiCommand, context: u16) -> Opt
         UiCommand::Follow if app.logs.is_following() => "hold",
         UiCommand::Leave if app.settings.leaving_ends_all => "end demo",
         UiCommand::Actions if context & commands::INCIDENT != 0 => "replay",
+        UiCommand::Actions if app.location.screen == ScreenId::Place(Place::Backups) => "list and restore",
         UiCommand::CopySummary if context & commands::INCIDENT != 0 => "copy report",
         UiCommand::CopySummary => return None,
         _ => app.label_on_release(cmd).unwrap_or(entry.footer_text),

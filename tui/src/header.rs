@@ -13,6 +13,7 @@ use crate::app::App;
 use crate::canvas::{Canvas, ClickTarget};
 use crate::commands::UiCommand;
 use crate::location::ScreenId;
+use crate::places::Place;
 use crate::{commands, split, summary};
 
 /// More voters than this are only counted.
@@ -21,7 +22,7 @@ const MAX_DOTS: u32 = 9;
 /// The room for the cluster, and for the node, in a narrow title.
 const SHORT_NAME_WIDTH: usize = 16;
 
-const TABS: [UiCommand; 10] = [
+const TABS: [UiCommand; 12] = [
     UiCommand::Overview,
     UiCommand::Nodes,
     UiCommand::Services,
@@ -31,8 +32,15 @@ const TABS: [UiCommand; 10] = [
     UiCommand::Links,
     UiCommand::Fencing,
     UiCommand::Raft,
+    UiCommand::Incidents,
+    UiCommand::Backups,
     UiCommand::Jobs,
 ];
+
+/// The tabs that are drawn only while their screen is open.
+const RARE_TABS: [UiCommand; 3] = [UiCommand::Links, UiCommand::Fencing, UiCommand::Raft];
+/// Below this width, a rare tab takes the room of the two names after it.
+const ALL_NAMES_WIDTH: u16 = 105;
 
 /// The quorum as the title shows it.
 struct QuorumGauge {
@@ -172,7 +180,7 @@ fn list_notes(app: &App, view: &ClusterView, width: u16) -> Vec<(String, Option<
         return vec![(format!("PAST {time}"), Some(UiCommand::Present))];
     }
     if view.cluster.backups.values().any(|backup| backup.describe_trouble(view.at).is_some()) {
-        notes.push(button("BACKUP", UiCommand::Raft));
+        notes.push(button("BACKUP", UiCommand::Backups));
     }
     if view.cluster.incident.as_ref().is_some_and(|it| it.list_failures().next().is_some()) {
         notes.push(("NOT NOTIFIED".to_owned(), None));
@@ -207,7 +215,7 @@ fn list_notes(app: &App, view: &ClusterView, width: u16) -> Vec<(String, Option<
     notes
 }
 
-/// Returns the tab that a screen belongs to, and the name of a list that has no tab among the numbered ones.
+/// Returns the tab that a screen belongs to, and the name of a list that has no tab of its own.
 fn find_tab(screen: &ScreenId) -> (UiCommand, Option<&'static str>) {
     let tab = match screen {
         ScreenId::Overview => UiCommand::Overview,
@@ -219,6 +227,8 @@ fn find_tab(screen: &ScreenId) -> (UiCommand, Option<&'static str>) {
         ScreenId::Logs => UiCommand::Logs,
         ScreenId::Graphs => return (UiCommand::Palette, Some("graphs")),
         ScreenId::Links => UiCommand::Links,
+        ScreenId::Place(Place::Incidents) => UiCommand::Incidents,
+        ScreenId::Place(Place::Backups) => UiCommand::Backups,
         ScreenId::Fencing => UiCommand::Fencing,
         ScreenId::Raft => UiCommand::Raft,
         ScreenId::Jobs | ScreenId::Job(_) => UiCommand::Jobs,
@@ -233,10 +243,17 @@ fn find_tab(screen: &ScreenId) -> (UiCommand, Option<&'static str>) {
 pub(crate) fn draw_tabs(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
     let (current, list) = find_tab(&app.location.screen);
     let gap = if area.width < 90 { "" } else { " " };
-    let mut tabs = Vec::from(TABS.map(|cmd| {
+    let is_crowded = RARE_TABS.contains(&current) && area.width < ALL_NAMES_WIDTH;
+    let is_simulated = app.view.as_ref().is_some_and(|view| view.cluster.kind == ClusterKind::Sim);
+    let shown = TABS.into_iter().filter(|cmd| match cmd {
+        UiCommand::Incidents => !is_simulated,
+        _ => *cmd == current || !RARE_TABS.contains(cmd),
+    });
+    let mut tabs = Vec::from_iter(shown.map(|cmd| {
         let is_current = cmd == current;
         let name = match cmd {
             _ if area.width < 80 && !is_current => String::new(),
+            UiCommand::Incidents | UiCommand::Backups if is_crowded => String::new(),
             UiCommand::Operations if area.width < 100 => " ops".to_owned(),
             _ => format!(" {}", commands::entry_of(cmd).typed_name()),
         };

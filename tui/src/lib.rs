@@ -8,6 +8,7 @@ mod action_menu;
 mod actions;
 mod alerts;
 mod app;
+mod backup_targets;
 mod board;
 mod board_facts;
 mod canvas;

@@ -305,6 +305,8 @@ impl App {
                         .is_some_and(|service| service.primary.is_some() && !service.stopped)
             }
             UiCommand::ChooseData => view.standing.quorum && !list_data(self, subject).is_empty(),
+            UiCommand::BackUp => view.standing.quorum && self.can_back_up(subject),
+            UiCommand::Restore => view.standing.quorum && self.can_restore(subject),
             UiCommand::Stop => view.standing.quorum && !self.is_stopped(subject),
             UiCommand::Start => view.standing.quorum && self.can_start(subject),
             UiCommand::Drain => view.standing.quorum && any_node(&|node| can_be_drained(view, node)),

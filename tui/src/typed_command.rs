@@ -223,7 +223,13 @@ fn find_named(app: &App, entry: &CommandEntry, name: &str) -> Option<RowSubject>
     // Other commands accept no instance, because they would affect the whole service.
     let is_for_one = matches!(
         entry.cmd,
-        UiCommand::Migrate | UiCommand::ChooseData | UiCommand::ShowLogs | UiCommand::Why | UiCommand::Shell
+        UiCommand::Migrate
+            | UiCommand::ChooseData
+            | UiCommand::ShowLogs
+            | UiCommand::Why
+            | UiCommand::Shell
+            | UiCommand::BackUp
+            | UiCommand::Restore
     );
     let candidates = [
         (SERVICE, name.parse().ok().map(RowSubject::Service)),

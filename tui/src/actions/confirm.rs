@@ -150,6 +150,7 @@ pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest
                 if !digest.is_empty() {
                     words.insert(0, format!("--expect={digest}"));
                 }
+                app.show_notice(Severity::Notice, format!("asked: {what}"));
                 let id = app.register_request(RequestKind::Program, what, line);
                 requests.push(CockpitRequest::Run { id, program: Program::Quorate(words) });
                 continue;

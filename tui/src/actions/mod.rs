@@ -1,6 +1,7 @@
 //! Commands that change the cluster. Each opens a dialog that shows its evidence and how to undo it; a confirmed dialog
 //! requests exactly the commands that it listed. This module returns requests and sends nothing itself.
 
+pub(crate) mod backups;
 pub(crate) mod cluster;
 pub(crate) mod confirm;
 pub(crate) mod data;

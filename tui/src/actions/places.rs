@@ -5,6 +5,7 @@ use quorate_paint::chord::Chord;
 use quorate_paint::input::TextInput;
 use quorate_view::Severity;
 
+use crate::actions::backups::pick_backup;
 use crate::actions::confirm::ask_confirmation;
 use crate::actions::primaries::describe_way_back;
 use crate::app::App;
@@ -23,6 +24,9 @@ const ASKED: &str = "...";
 
 /// Opens the menu of a row's actions, or shows the row in full if it has none.
 pub(crate) fn open_row(app: &mut App, place: Place, row: &PlaceRow) {
+    if place == Place::Backups && app.can_restore(&RowSubject::Nothing) {
+        return pick_backup(app);
+    }
     let choices =
         place.entry().actions.iter().filter(|_| row.has_actions()).filter_map(|(label, template)| {
             let words: Vec<&str> = template.split(' ').collect();

@@ -8,6 +8,7 @@ use quorate_paint::format;
 use quorate_view::{ClusterView, ServiceView, Severity, operator_name};
 
 use crate::places::PlaceValue::{Number, Time};
+use crate::places::backup_rows::build_backup_rows;
 use crate::places::{Place, PlaceRow};
 
 type RowBuilder = fn(&ClusterView) -> Vec<PlaceRow>;
@@ -17,7 +18,7 @@ pub(crate) fn find_builder(place: Place) -> Option<RowBuilder> {
     match place {
         Place::Sessions => Some(session_rows),
         Place::Groups => Some(group_rows),
-        Place::Backups => Some(backup_rows),
+        Place::Backups => Some(build_backup_rows),
         Place::Silences => Some(silence_rows),
         _ => None,
     }
@@ -76,39 +77,6 @@ fn group_rows(view: &ClusterView) -> Vec<PlaceRow> {
         .warn_if(members.iter().any(|it| it.verdict.level >= Severity::Warning))
     });
     rows.collect()
-}
-
-fn backup_rows(view: &ClusterView) -> Vec<PlaceRow> {
-    let rows = view.cluster.backups.iter().map(|(node, it)| {
-        let trouble = it.describe_trouble(view.at);
-        let [at, revision, file] = match &it.newest {
-            Some(saved) => [Time(saved.at), Number(saved.revision.0), (&saved.file).into()],
-            None => ["never".into(), "".into(), "".into()],
-        };
-        PlaceRow::new([
-            node.as_str().into(),
-            at,
-            it.every.to_string().into(),
-            revision,
-            file,
-            trouble.clone().unwrap_or_default().into(),
-        ])
-        .warn_if(trouble.is_some())
-    });
-    let of_data = view.data.values().filter_map(|data| {
-        let backups = data.backups.as_ref()?;
-        let newest = backups.backups.first().map_or_else(|| "never".into(), |backup| Time(backup.at));
-        let row = PlaceRow::new([
-            (&data.instance).into(),
-            newest,
-            (&backups.schedule).into(),
-            "".into(),
-            (&backups.repository).into(),
-            backups.describe_problem(view.at).unwrap_or_default().into(),
-        ]);
-        Some(row.warn_if(backups.describe_trouble(view.at).is_some()))
-    });
-    rows.chain(of_data).collect()
 }
 
 fn silence_rows(view: &ClusterView) -> Vec<PlaceRow> {

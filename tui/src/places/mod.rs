@@ -2,11 +2,12 @@
 //! `table` defines their columns and actions, `from_view` builds the rows that the view has, and the cluster's side
 //! fetches the others. Actions are commands of the command line, which `command_lines` lists.
 
+pub(crate) mod backup_rows;
 pub(crate) mod command_lines;
 pub(crate) mod from_view;
 pub(crate) mod table;
 
-use quorate_model::units::WallMs;
+use quorate_model::units::{Millis, WallMs};
 use quorate_paint::clock::LocalClock;
 use quorate_paint::format;
 use quorate_paint::theme::TextRole;
@@ -28,7 +29,7 @@ pub enum Place {
     /// The keys that encrypt gossip.
     Keyring,
     Groups,
-    /// The newest backup of each node and instance.
+    /// All data with their newest backup, and the backups of the cluster's state.
     Backups,
     Tokens,
     Audit,
@@ -49,6 +50,8 @@ pub struct PlaceRow {
     has_actions: bool,
     /// True for a configuration whose content may be shown.
     has_content: bool,
+    /// For a row of backups, the instance whose data it is about.
+    instance: Option<String>,
 }
 
 /// The value of a cell. Numbers and times sort as such.
@@ -61,6 +64,8 @@ pub enum PlaceValue {
     Bytes(u64),
     /// A moment; 0 if there is none.
     Time(WallMs),
+    /// Shown in one coarse unit, so that the screen seldom changes.
+    Age(Millis),
 }
 
 impl<T: Into<String>> From<T> for PlaceValue {
@@ -77,7 +82,17 @@ impl PlaceValue {
             Self::Bytes(bytes) => format::byte_size(*bytes),
             Self::Time(WallMs(0)) => String::new(),
             Self::Time(at) => clock.date_time(*at),
+            Self::Age(age) => format_coarse_age(*age),
         }
+    }
+}
+
+pub(crate) fn format_coarse_age(age: Millis) -> String {
+    match age.0 / 60_000 {
+        0 => "<1 min".to_owned(),
+        minutes @ 1..60 => format!("{minutes} min"),
+        minutes @ 60..2_880 => format!("{} h", minutes / 60),
+        minutes => format!("{} d", minutes / 1_440),
     }
 }
 
@@ -90,6 +105,7 @@ impl PlaceRow {
             values: values.into(),
             has_actions: true,
             has_content: false,
+            instance: None,
         }
     }
 
@@ -105,6 +121,10 @@ impl PlaceRow {
 
     pub(crate) fn has_content(&self) -> bool {
         self.has_content
+    }
+
+    pub(crate) fn data_instance(&self) -> Option<&str> {
+        self.instance.as_deref()
     }
 
     pub(crate) fn has_actions(&self) -> bool {
@@ -154,9 +174,12 @@ impl PlaceRow {
 
     pub(crate) fn sort_key(&self, column: usize) -> SortKey {
         match self.values.get(column) {
-            Some(PlaceValue::Number(n) | PlaceValue::Bytes(n) | PlaceValue::Time(WallMs(n))) => {
-                SortKey::Descending(std::cmp::Reverse(*n))
-            }
+            Some(
+                PlaceValue::Number(n)
+                | PlaceValue::Bytes(n)
+                | PlaceValue::Time(WallMs(n))
+                | PlaceValue::Age(Millis(n)),
+            ) => SortKey::Descending(std::cmp::Reverse(*n)),
             _ => SortKey::Text(self.text_at(column)),
         }
     }

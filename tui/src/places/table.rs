@@ -125,15 +125,8 @@ pub(crate) const PLACES: &[PlaceEntry] = &[
         place: Place::Backups,
         names: &["backups", "backup"],
         help: "list the backups of the cluster and of data",
-        columns: &[
-            ("OF", 8),
-            ("NEWEST", 20),
-            ("EVERY", 6),
-            ("REVISION", 8),
-            ("STORED IN", 20),
-            ("PROBLEM", 0),
-        ],
-        empty: "No node makes backups. Add `backup: {dir: /mnt/backup}` to a node's file.",
+        columns: &[("OF", 16), ("AGE", 6), ("SCHEDULE", 12), ("NEWEST", 20), ("STORED IN", 20), ("NOTE", 0)],
+        empty: "No backups.",
         actions: &[],
     },
     PlaceEntry {

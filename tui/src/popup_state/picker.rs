@@ -9,7 +9,8 @@ use quorate_state::command::DataChange;
 use quorate_state::plan_report::ChoiceAction;
 use quorate_status::rollouts::explain_failure;
 use quorate_view::{
-    ClusterView, NodeState, NodeView, PrimaryPhase, ServiceView, Severity, VersionView, operator_name,
+    ClusterView, DataBackupView, NodeState, NodeView, PrimaryPhase, ServiceView, Severity, VersionView,
+    operator_name,
 };
 
 use crate::commands;
@@ -36,6 +37,8 @@ pub(crate) enum PickedAction {
     ListAlerts(Vec<RowSubject>),
     RollBack(ServiceName, VersionView),
     AskAboutData(DataDecision),
+    /// Opens the dialog that restores the data of this instance.
+    Restore(String, DataBackupView),
     Sort(TableId, Option<usize>),
     RunLine(CommandLine),
     /// Asks for the end of the last argument first.

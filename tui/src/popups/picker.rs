@@ -13,6 +13,7 @@ use quorate_view::Severity;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
+use crate::actions::backups::ask_restore;
 use crate::actions::data::ask_about_data;
 use crate::actions::nodes::ask_about_node;
 use crate::actions::places::{prompt_argument, run_line};
@@ -76,6 +77,7 @@ fn run_picked(app: &mut App, next: PickedAction) -> Vec<CockpitRequest> {
             return ask_about_node(app, cmd, &node, Chord::ENTER);
         }
         PickedAction::AskAboutData(decision) => ask_about_data(app, decision),
+        PickedAction::Restore(instance, backup) => ask_restore(app, &instance, &backup),
         PickedAction::Run(cmd, subject) => return run_on_subject(app, cmd, subject),
         PickedAction::ListAlerts(subjects) => {
             let picker = subject_picker(app, "ALERTS".to_owned(), UiCommand::Why, &subjects);

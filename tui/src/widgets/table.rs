@@ -10,6 +10,7 @@ use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
 use crate::canvas::{Canvas, ClickTarget};
+use crate::places::Place;
 use crate::rows::{Cell, CellContext, ColumnHeader, RowKind, TableRow};
 use crate::table_model::{TableId, TableModel};
 use crate::widgets::name_columns::NameColumn;
@@ -203,6 +204,7 @@ fn lay_out_columns(
         TableId::Running if width >= 100 => width / 4,
         TableId::Running | TableId::Operations => min_rest_width(kind),
         TableId::Timeline => width - width / 4,
+        TableId::Place(Place::Backups) => (width * 2 / 5).min(needed(last)),
         TableId::Place(_) => min_rest_width(kind).min(needed(last)).max(heads[last].title.len() as u16),
         _ => min_rest_width(kind).min(needed(last)),
     };
