@@ -347,6 +347,16 @@ impl ConfigsApi {
         })
     }
 
+    /// The names of receivers are no secret, since views and errors have them too. Their addresses are.
+    async fn name_receivers(&self, state: &State, config: &str) -> Option<Vec<String>> {
+        let name = config.parse::<AssetName>().ok().filter(|name| state.is_receivers_name(name))?;
+        let body = require_version(state, &name, 0).ok()?.1.clone();
+        let text = self.0.assets().open_config(name, body).await.ok()?;
+        let parsed = ClusterReceivers::parse(&text, |address| url::Url::parse(address).is_ok()).ok()?;
+        let heartbeat = parsed.heartbeat.map(|_| "heartbeat".to_owned());
+        Some(parsed.receivers.into_iter().map(|(name, _)| name).chain(heartbeat).collect())
+    }
+
     async fn load_named(&self, name: &str) -> Result<(AssetName, Arc<State>), ApiError> {
         Ok((name.parse()?, read::load_state(&*self.0, false).await?))
     }
@@ -357,6 +367,7 @@ impl ConfigService for ConfigsApi {
     async fn list_configs(&self, request: Request<ConfigName>) -> CallResult<ConfigVersions> {
         let wanted_name = request.into_inner().config;
         let state = read::load_state(&*self.0, false).await?;
+        let receivers = self.name_receivers(&state, &wanted_name).await.unwrap_or_default();
         let mut users: BTreeMap<_, BTreeSet<String>> = BTreeMap::new();
         for (service, assets) in state.assets_in_use() {
             for config in assets.stored_configs() {
@@ -385,7 +396,7 @@ impl ConfigService for ConfigsApi {
                     used_by,
                 }
             });
-        Ok(Response::new(ConfigVersions { items: items.collect() }))
+        Ok(Response::new(ConfigVersions { items: items.collect(), receivers }))
     }
 
     async fn get_config(&self, request: Request<GetConfigRequest>) -> CallResult<ConfigValue> {

@@ -10,6 +10,7 @@ pub mod attach;
 pub mod change_words;
 mod command_calls;
 pub mod command_line;
+mod config_editor;
 pub mod contexts;
 mod deploys;
 pub mod desktop;

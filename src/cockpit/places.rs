@@ -1,6 +1,7 @@
 //! Fetches the rows of the cockpit's places that are not in the view. The values follow the columns in the table of
 //! places.
 
+use quorate_model::config::RECEIVERS_SECRET;
 use quorate_model::units::WallMs;
 use quorate_proto as proto;
 use quorate_proto::access_service_client::AccessServiceClient;
@@ -14,7 +15,7 @@ use quorate_tui::PlaceValue::{Bytes, Number, Time};
 use quorate_tui::{Place, PlaceRow};
 use quorate_view::operator_name;
 use serde_json::Value;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::node_channel::NodeChannel;
 use crate::setting_rows::setting_row;
@@ -41,6 +42,15 @@ pub(super) async fn fetch_rows(channel: NodeChannel, place: Place) -> Result<(Ve
         Place::Secrets => {
             let answer = ConfigServiceClient::new(channel).list_configs(proto::ConfigName::default()).await?;
             answer.into_inner().items.into_iter().filter(|config| config.secret).map(secret_row).collect()
+        }
+        Place::Receivers => {
+            let request = proto::ConfigName { config: RECEIVERS_SECRET.to_owned() };
+            match ConfigServiceClient::new(channel).list_configs(request).await {
+                Err(status) if status.code() == Code::NotFound => {
+                    receiver_rows(&proto::ConfigVersions::default())
+                }
+                answer => receiver_rows(answer?.get_ref()),
+            }
         }
         Place::Catalogue => {
             let mut client = CatalogueServiceClient::new(channel).max_decoding_message_size(MAX_VIEW_BYTES);
@@ -132,6 +142,29 @@ fn secret_row(it: proto::ConfigVersion) -> PlaceRow {
         operator_name(&it.by).into(),
         it.used_by.join(" ").into(),
     ])
+}
+
+/// There is always a row, because the actions that set and test the receivers belong to rows.
+fn receiver_rows(answer: &proto::ConfigVersions) -> Vec<PlaceRow> {
+    let Some(newest) = answer.items.first() else {
+        let note = "nobody is notified, unless a node's own file names a receiver";
+        return vec![
+            PlaceRow::new(["none".into(), "".into(), "".into(), "".into(), note.into()]).warn_if(true),
+        ];
+    };
+    let row = |name: &str, note: &str| {
+        PlaceRow::new([
+            name.into(),
+            Number(newest.version),
+            Time(WallMs(newest.at_ms)),
+            operator_name(&newest.by).into(),
+            note.into(),
+        ])
+    };
+    if answer.receivers.is_empty() {
+        return vec![row("unknown", "this node cannot list the receivers; a test names them")];
+    }
+    answer.receivers.iter().map(|name| row(name, "")).collect()
 }
 
 fn listing_rows(listing: &proto::Listing) -> impl Iterator<Item = PlaceRow> {

@@ -19,7 +19,9 @@ pub(super) fn plan_to_preview(mut plan: PlanResponse) -> PlanPreview {
     }
     for note in &plan.notes {
         // The times of a new job are information, and must not make the operator confirm twice.
-        add(if meaning.informing_notes.contains(note) { Severity::Notice } else { Severity::Warning }, note);
+        let level = if meaning.informing_notes.contains(note) { Severity::Notice } else { Severity::Warning };
+        // A note may hold the differences between two files.
+        note.lines().for_each(|line| add(level, line));
     }
     if !plan.tolerance.is_empty() {
         add(if meaning.lowers_tolerance { Severity::Warning } else { Severity::Ok }, &plan.tolerance);

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub(super) async fn collect_output(attached: &AttachedNode, program: Program) ->
     let (script, variables) = match program {
         Program::Quorate(words) => return crate::command_line::collect_output(attached, words).await,
         Program::Shell { script, variables } => (script, variables),
-        Program::Editor(_) => bail!("an editor needs the terminal"),
+        Program::Editor(_) | Program::ConfigEditor(_) => bail!("an editor needs the terminal"),
     };
     let mut command = shell_command(&script);
     command.envs(variables);
@@ -100,6 +100,7 @@ pub(super) async fn run_on_terminal(
         Program::Shell { script, variables } => {
             wait_on_terminal(shell_command(&script).envs(variables), "the command").await.map(|()| None)
         }
+        Program::ConfigEditor(edit) => crate::config_editor::edit_config(attached, &edit).await,
         Program::Editor(text) => {
             let folder = EditedFolder::create()?;
             let path = folder.0.join("quorate.yaml");
@@ -110,9 +111,7 @@ pub(super) async fn run_on_terminal(
                 .open(&path)
                 .with_context(|| format!("cannot create {}", path.display()))?;
             file.write_all(text.as_bytes())?;
-            // As in git, the variable may hold arguments as well.
-            wait_on_terminal(shell_command("${VISUAL:-${EDITOR:-vi}} \"$0\"").arg(&path), "the editor")
-                .await?;
+            run_editor(&path).await?;
             let mut edited = String::new();
             File::open(&path)?.take(MAX_BYTES).read_to_string(&mut edited)?;
             Ok(Some(edited))
@@ -147,6 +146,11 @@ async fn run_quorate_on_terminal(attached: &AttachedNode, words: Vec<String>) ->
         }
         _ => Ok(()),
     }
+}
+
+pub(super) async fn run_editor(path: &Path) -> anyhow::Result<()> {
+    // As in git, the variable may hold arguments as well.
+    wait_on_terminal(shell_command("${VISUAL:-${EDITOR:-vi}} \"$0\"").arg(path), "the editor").await
 }
 
 async fn wait_on_terminal(command: &mut Command, name: &str) -> anyhow::Result<()> {

@@ -16,6 +16,7 @@ use quorate_status::Situation;
 use quorate_view::{ClusterKind, ClusterView, NodeState, NodeView, Outlook, ServiceView, Severity};
 
 use crate::board::Board;
+use crate::config_edit::ConfigEdits;
 use crate::demo_tour::DemoTour;
 use crate::graphs::state::GraphState;
 use crate::deploy_state::DeployDesk;
@@ -93,6 +94,7 @@ pub struct App {
     pub(crate) last_shell_line: String,
     /// The commands that were run from the palette, the newest first.
     pub(crate) typed_commands: Vec<String>,
+    pub(crate) config_edits: ConfigEdits,
     /// The nodes, services and jobs that need attention.
     pub(crate) alerts: Vec<RowSubject>,
     /// The number of alerts when they are folded by cause.
@@ -193,6 +195,7 @@ impl App {
             named_subject: None,
             last_shell_line: String::new(),
             typed_commands: Vec::new(),
+            config_edits: ConfigEdits::default(),
             alerts: Vec::new(),
             alert_count: 0,
             situation: Situation::default(),

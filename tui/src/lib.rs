@@ -15,6 +15,7 @@ mod canvas;
 mod cockpit;
 mod command_table;
 mod commands;
+mod config_edit;
 mod demo_steps;
 mod demo_tour;
 mod deploy_messages;
@@ -76,6 +77,7 @@ pub use commands::command_reference;
 pub use deploy_messages::{
     DeployInput, DeployNews, DeployOrder, DeployPreview, DeployReceipt, DeployRequest, ReleasedFile,
 };
+pub use config_edit::ConfigEdit;
 pub use draw::{DrawResult, draw, paint_app};
 pub use feed::Feed;
 pub use log_lines::{HALF_PAGE_LINES, LinePosition, LogLine, LogPage, LogSearch, PageQuery, SearchDirection};

@@ -12,6 +12,7 @@ use quorate_view::incidents::IncidentList;
 use quorate_view::{ClusterView, HistoryStep, Outlook, OutlookQuery, PastView, Severity};
 
 use crate::deploy_messages::{DeployNews, DeployRequest};
+use crate::config_edit::ConfigEdit;
 use crate::log_lines::{LogLine, LogPage, PageQuery};
 use crate::memory::CockpitMemory;
 use crate::places::{Place, PlaceRow};
@@ -331,6 +332,8 @@ pub enum Program {
         /// Environment variables that describe the selection.
         variables: Vec<(String, String)>,
     },
+    /// The operator's editor, on a configuration. It returns a path to the new content, or nothing if that is unchanged.
+    ConfigEditor(ConfigEdit),
     /// The operator's editor, on this text.
     Editor(String),
 }

@@ -7,6 +7,7 @@ use quorate_view::Severity;
 
 use crate::actions::deploy::receive_preview;
 use crate::actions::edit::receive_files;
+use crate::actions::configs::ask_to_store;
 use crate::actions::logs::receive_page;
 use crate::actions::places::run_own_command;
 use crate::app::{App, OpenRequest, RequestKind};
@@ -21,6 +22,9 @@ use crate::{commands, mouse, popups};
 
 /// Processes a message, and returns the requests that the caller must carry out.
 pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
+    if matches!(msg, Msg::TerminalReturned(Err(_))) {
+        app.config_edits.open = None;
+    }
     match msg {
         Msg::Key(key) if key.kind == KeyEventKind::Release => {}
         Msg::Key(key) => return on_key(app, key),
@@ -71,6 +75,7 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
         Msg::Deploy(news) => return receive_deploy_news(app, *news),
         Msg::FenceForecast { id, outcome } => popups::fence::receive_forecast(app, id, outcome),
         Msg::CommandResult { id, outcome } => finish_request(app, id, outcome),
+        Msg::TerminalReturned(Ok(file)) if app.config_edits.open.is_some() => ask_to_store(app, file),
         Msg::Listed { place, rows, is_cut } => app.receive_place(place, rows, is_cut),
         Msg::Releases { id, outcome } => app.receive_releases(id, outcome),
         Msg::Incidents(outcome) => app.receive_incidents(outcome),
@@ -94,6 +99,7 @@ fn finish_request(app: &mut App, id: u64, outcome: Result<String, String>) {
     }
     let Some(OpenRequest { what, kind, shell_line }) = app.open_requests.remove(&id) else { return };
     app.queries.asked_place = None;
+    app.config_edits.unsaved.take_if(|edit| outcome.is_ok() && edit.to_shell_line() == shell_line);
     match outcome {
         Ok(text)
             if kind == RequestKind::Program && text.trim().lines().count() > 1 && app.popups.is_empty() =>

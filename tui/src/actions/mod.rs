@@ -3,6 +3,7 @@
 
 pub(crate) mod backups;
 pub(crate) mod cluster;
+pub(crate) mod configs;
 pub(crate) mod confirm;
 pub(crate) mod data;
 pub(crate) mod deploy;

@@ -6,6 +6,7 @@ use quorate_paint::input::TextInput;
 use quorate_view::Severity;
 
 use crate::actions::backups::pick_backup;
+use crate::actions::configs::list_edit_choices;
 use crate::actions::confirm::ask_confirmation;
 use crate::actions::primaries::describe_way_back;
 use crate::app::App;
@@ -54,6 +55,7 @@ pub(crate) fn open_row(app: &mut App, place: Place, row: &PlaceRow) {
             Some(PickerChoice { name: (*label).to_owned(), level, text, action })
         });
     let mut choices: Vec<_> = choices.collect();
+    choices.extend(list_edit_choices(app, place, row));
     if place == Place::Groups {
         let name = "list its services".to_owned();
         let text = String::new();

@@ -90,6 +90,7 @@ pub(crate) const FORMS: &[CommandForm] = &[
     form("kv get", "KEY", Act::Look, Impact::Read, "show a key's value"),
     form("kv put", "KEY VALUE", Act::UseKeyValueStore, Impact::Change, "set a key"),
     form("kv delete", "KEY", Act::UseKeyValueStore, Impact::Final, "delete a key"),
+    form("alerts --test", "", Act::ManageAlerts, Impact::Read, "send a test message to all receivers"),
     form("unsilence", "KEY", Act::ManageAlerts, Impact::Change, "end a silence"),
     form("raft transfer", "NODE", Act::MoveWork, Impact::Change, "make another voter the leader"),
     form("leave", "NODE", Act::ChangeMembers, Impact::Final, "drain a node and remove it from the cluster"),

@@ -38,6 +38,8 @@ pub enum Place {
     /// Active silences.
     Silences,
     Secrets,
+    /// The receivers of notifications.
+    Receivers,
     Incidents,
 }
 

@@ -186,6 +186,14 @@ pub(crate) const PLACES: &[PlaceEntry] = &[
         ],
     },
     PlaceEntry {
+        place: Place::Receivers,
+        names: &["receivers", "notifications"],
+        help: "list and test the receivers of notifications",
+        columns: &[("RECEIVER", 14), ("VERSION", 7), ("STORED", 20), ("BY", 8), ("NOTE", 0)],
+        empty: "No receivers.",
+        actions: &[("send a test message to all", "alerts --test")],
+    },
+    PlaceEntry {
         place: Place::Incidents,
         names: &["incidents"],
         help: "list past incidents",

@@ -15,6 +15,7 @@ use quorate_view::{
 
 use crate::commands;
 use crate::commands::UiCommand;
+use crate::config_edit::ConfigEdit;
 use crate::places::command_lines::CommandLine;
 use crate::rows::instances::{is_placed, service_instances};
 use crate::rows::{RowSubject, instances, nodes};
@@ -44,6 +45,7 @@ pub(crate) enum PickedAction {
     /// Asks for the end of the last argument first.
     CompleteLine(CommandLine),
     ShowGroup(String),
+    EditConfig(ConfigEdit),
 }
 
 #[derive(Debug, Clone)]

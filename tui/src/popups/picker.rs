@@ -14,6 +14,7 @@ use ratatui::layout::Rect;
 use ratatui::text::Line;
 
 use crate::actions::backups::ask_restore;
+use crate::actions::configs::open_config_editor;
 use crate::actions::data::ask_about_data;
 use crate::actions::nodes::ask_about_node;
 use crate::actions::places::{prompt_argument, run_line};
@@ -86,6 +87,7 @@ fn run_picked(app: &mut App, next: PickedAction) -> Vec<CockpitRequest> {
         PickedAction::ExplainCluster => super::palette::explain_cluster(app),
         PickedAction::RunLine(line) => return run_line(app, &line),
         PickedAction::CompleteLine(line) => prompt_argument(app, line),
+        PickedAction::EditConfig(edit) => return open_config_editor(app, edit),
         PickedAction::ShowGroup(group) => {
             app.table_mut(TableId::Services).set_filter(&format!("group:{group}"));
             go_to_screen(app, ScreenId::Services);

@@ -8,6 +8,7 @@ use quorate_view::ClusterView;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
+use crate::actions::configs::find_edit;
 use crate::app::App;
 use crate::canvas::Canvas;
 use crate::commands::UiCommand;
@@ -54,7 +55,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
             ]));
         }
     };
-    let actions: Vec<&str> = entry.actions.iter().map(|(label, _)| *label).collect();
+    let mut actions: Vec<&str> = entry.actions.iter().map(|(label, _)| *label).collect();
+    actions.extend(find_edit(place, row).map(|(label, _)| label));
     push(&app.keymap.name_key(UiCommand::Actions), &actions.join("; "), TextRole::Key);
     match app.content_of(row) {
         Some(Ok(content)) => {
