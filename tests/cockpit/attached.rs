@@ -158,7 +158,7 @@ fn places_list_and_change_the_cluster_and_other_nodes_and_logins_can_be_attached
     let token = demo.run(&["token", "create", "visitor", "--role", "viewer"]);
     let file = home.join("text");
     let path = file.to_str().unwrap();
-    std::fs::write(&file, "colour: blue\n").unwrap();
+    std::fs::write(&file, "colour: blue\nword: hello\n").unwrap();
     demo.run(&["config", "put", "palette", "-f", path]);
     demo.run(&["publish", "--name", "toolbox", path]);
     demo.run(&["kv", "put", "greeting", "hello there"]);
@@ -181,6 +181,7 @@ fn places_list_and_change_the_cluster_and_other_nodes_and_logins_can_be_attached
         ("keys", "hello there"),
         ("audit", "config put palette"),
         ("settings", "fencing.auto"),
+        ("receivers", "nobody is notified"),
         ("configs", "show the content"),
     ] {
         screen.press(&format!(":{place}\r"));
@@ -191,6 +192,11 @@ fn places_list_and_change_the_cluster_and_other_nodes_and_logins_can_be_attached
     screen.press(&format!("{ESC}:settings set fencing.delay=7m\ry"));
     screen.shows("settings changed");
     assert!(demo.run(&["settings", "get"]).contains("7m"));
+    screen.press("\r6");
+    screen.shows("+word: edited");
+    screen.confirm();
+    screen.shows("$ quorate config put");
+    assert_eq!(demo.run(&["config", "get", "palette"]), "colour: blue\nword: edited\n");
 
     screen.press("d\x0f");
     screen.shows("name: edited");

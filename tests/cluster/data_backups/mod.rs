@@ -24,6 +24,7 @@ use quorate_rig::wait::await_some;
 use serde_json::{Value, json};
 
 use crate::cluster::rig::Cluster;
+use crate::cockpit::screen::Screen;
 
 const PUT_SECRET: &str = "config put backup --secret -f backup.env";
 
@@ -142,6 +143,36 @@ fn a_backup_undoes_a_mistake_and_a_new_cluster_starts_from_it_without_pruning_it
     await_backups(&new, "db/0", 2);
     assert_eq!(list_backups(&new, "db/0", true).unwrap().len(), 1);
     assert_eq!(list_backups(&new, "db/0", false).unwrap(), [id]);
+}
+
+#[test]
+fn the_cockpit_backs_up_and_restores_by_keys() {
+    let storage = tempfile::tempdir().unwrap();
+    let cluster = Cluster::formed(1);
+    let folder = cluster.data(0).join("instances/db.0/data");
+    put_secret(&cluster);
+    deploy_notes(&cluster, "db", &Value::Null);
+    await_file(&folder.join("starts"), "found \n");
+    deploy_notes(&cluster, "db", &json!({"repository": storage.path(), "schedule": "@yearly"}));
+    let first = await_first_backup(&cluster, "db/0");
+    fs::write(folder.join("note"), "precious").unwrap();
+
+    let mut screen = Screen::of(&["--data-dir", cluster.data(0).to_str().unwrap()], cluster.dir.path());
+    screen.shows("HEALTHY");
+    screen.press("bn");
+    screen.confirm();
+    screen.shows("made the backup");
+    let made = await_first_backup(&cluster, "db/0");
+    assert_ne!(made, first);
+
+    fs::write(folder.join("note"), "mistake").unwrap();
+    // A new cockpit cannot have a view from before that backup.
+    screen = Screen::of(&["--data-dir", cluster.data(0).to_str().unwrap()], cluster.dir.path());
+    screen.shows("HEALTHY");
+    screen.press("b\r1");
+    screen.shows("would start on");
+    screen.press("db/0\x18");
+    await_file(&folder.join("starts"), "found \nfound precious\n");
 }
 
 #[test]

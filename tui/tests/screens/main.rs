@@ -3,6 +3,7 @@
 
 mod board;
 mod choices;
+mod daily_work;
 mod data;
 mod demo_tour;
 mod deploys;
