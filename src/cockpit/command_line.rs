@@ -174,7 +174,13 @@ pub(super) async fn run_call(
 
 /// Returns what a command prints. The output of a failed command is the error.
 pub(super) async fn collect_output(attached: &AttachedNode, words: Vec<String>) -> anyhow::Result<String> {
-    match run(attached, words).await? {
+    // A backup or a restore takes as long as its data need, and would continue after a timeout anyway.
+    let ended = if words.iter().any(|word| word == "--now" || word == "--restore") {
+        run_call(attached, words, CockpitCall::default()).await
+    } else {
+        run(attached, words).await
+    };
+    match ended? {
         (Ok(0), call) => Ok(call.text()),
         (_, call) => bail!("{}", call.text().trim()),
     }

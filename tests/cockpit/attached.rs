@@ -195,7 +195,8 @@ fn places_list_and_change_the_cluster_and_other_nodes_and_logins_can_be_attached
     screen.press("\r6");
     screen.shows("+word: edited");
     screen.confirm();
-    screen.shows("$ quorate config put");
+    screen.shows("put palette: revision");
+    screen.press(&format!("{ESC}:configs\r"));
     assert_eq!(demo.run(&["config", "get", "palette"]), "colour: blue\nword: edited\n");
 
     screen.press("d\x0f");
