@@ -67,13 +67,18 @@ const OVERVIEW_WIDTH: u16 = 80;
 /// The width of each of the two columns of the first page.
 const OVERVIEW_COLUMN: usize = 38;
 
-const MAIN_KEYS: [(UiCommand, &str); 11] = [
+const MAIN_KEYS: [(UiCommand, &str); 16] = [
     (UiCommand::Actions, "actions for the selection"),
     (UiCommand::Back, "back; the arrows move"),
     (UiCommand::Why, "why it runs or waits"),
     (UiCommand::ShowLogs, "follow its log"),
     (UiCommand::Alerts, "what needs attention"),
     (UiCommand::Incidents, "past incidents"),
+    (UiCommand::Graphs, "graphs of the last week"),
+    (UiCommand::Rollback, "releases; go back to one"),
+    (UiCommand::Backups, "backups; restore one"),
+    (UiCommand::BackUp, "back up now"),
+    (UiCommand::Silence, "silence its alerts"),
     (UiCommand::Deploy, "deploy a service"),
     (UiCommand::Filter, "filter the list"),
     (UiCommand::PastBack, "go back in time"),
@@ -98,11 +103,15 @@ fn overview_lines(app: &App, help: &Help) -> Vec<Line<'static>> {
         7,
         keys.map(|(cmd, words)| (key_of(cmd), TextRole::Key, words)).collect(),
     ));
-    out.extend([Line::default(), heading_line(app, "SCREENS")]);
+    // With 24 rows, the page fits only without empty lines.
+    let gap = || (app.size.1 >= 26).then(Line::default);
+    out.extend(gap());
+    out.push(heading_line(app, "SCREENS"));
     let screens = ALL[..=UiCommand::Jobs as usize].iter();
     let screens = screens.map(|entry| (key_of(entry.cmd), TextRole::Key, entry.typed_name()));
     out.extend(column_lines(app, 5, 2, screens.collect()));
-    out.extend([Line::default(), heading_line(app, "SIGNS")]);
+    out.extend(gap());
+    out.push(heading_line(app, "SIGNS"));
     let g = app.theme.glyphs;
     let signs = [
         (format!("{} {}", g.ok, g.notice), TextRole::Ok, "healthy; worth noting"),
