@@ -18,8 +18,8 @@ use quorate_view::{ClusterKind, ClusterView, NodeState, NodeView, Outlook, Servi
 use crate::board::Board;
 use crate::config_edit::ConfigEdits;
 use crate::demo_tour::DemoTour;
-use crate::graphs::state::GraphState;
 use crate::deploy_state::DeployDesk;
+use crate::graphs::state::GraphState;
 use crate::keymap::Keymap;
 use crate::location::{Location, Pane, ScreenId};
 use crate::log_pane::LogPane;

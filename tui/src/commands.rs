@@ -162,8 +162,8 @@ mod tests {
             let others = &ALL[at + 1..];
             assert!(others.iter().all(|other| other.name != entry.name), "{}", entry.name);
             // Opening and restoring are in the menu of actions. Releases share that of the rollback.
-            let has_key =
-                !entry.keys.is_empty() || matches!(entry.cmd, UiCommand::OpenDetail | UiCommand::Releases | UiCommand::Restore);
+            let has_key = !entry.keys.is_empty()
+                || matches!(entry.cmd, UiCommand::OpenDetail | UiCommand::Releases | UiCommand::Restore);
             assert!(has_key && !entry.help.is_empty(), "{}", entry.name);
         }
     }

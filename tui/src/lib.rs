@@ -74,10 +74,10 @@ mod widgets;
 
 pub use app::App;
 pub use commands::command_reference;
+pub use config_edit::ConfigEdit;
 pub use deploy_messages::{
     DeployInput, DeployNews, DeployOrder, DeployPreview, DeployReceipt, DeployRequest, ReleasedFile,
 };
-pub use config_edit::ConfigEdit;
 pub use draw::{DrawResult, draw, paint_app};
 pub use feed::Feed;
 pub use log_lines::{HALF_PAGE_LINES, LinePosition, LogLine, LogPage, LogSearch, PageQuery, SearchDirection};

@@ -11,8 +11,8 @@ use quorate_trends::{TrendQuery, Trends};
 use quorate_view::incidents::IncidentList;
 use quorate_view::{ClusterView, HistoryStep, Outlook, OutlookQuery, PastView, Severity};
 
-use crate::deploy_messages::{DeployNews, DeployRequest};
 use crate::config_edit::ConfigEdit;
+use crate::deploy_messages::{DeployNews, DeployRequest};
 use crate::log_lines::{LogLine, LogPage, PageQuery};
 use crate::memory::CockpitMemory;
 use crate::places::{Place, PlaceRow};

@@ -5,9 +5,9 @@ use crossterm::event::{KeyCode, KeyEvent, KeyEventKind};
 use quorate_paint::chord::Chord;
 use quorate_view::Severity;
 
+use crate::actions::configs::ask_to_store;
 use crate::actions::deploy::receive_preview;
 use crate::actions::edit::receive_files;
-use crate::actions::configs::ask_to_store;
 use crate::actions::logs::receive_page;
 use crate::actions::places::run_own_command;
 use crate::app::{App, OpenRequest, RequestKind};
