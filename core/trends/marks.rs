@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::ids::{GroupName, ServiceName};
 use quorate_model::units::WallMs;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// The oldest marks are forgotten once all marks together name more services than this.
 const MAX_NAMES: usize = 10_000;
@@ -39,6 +40,22 @@ impl TrendMark {
             TrendMarkKind::Version { service, version } => (self.at, service.to_string(), *version),
         }
     }
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum ReceivedTrendMark {
+    Known(TrendMark),
+    Unknown(IgnoredAny),
+}
+
+/// Skips the kinds of marks that a later release has added.
+pub(crate) fn read_known_marks<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<TrendMark>, D::Error> {
+    let known = Vec::<ReceivedTrendMark>::deserialize(input)?.into_iter().filter_map(|mark| match mark {
+        ReceivedTrendMark::Known(mark) => Some(mark),
+        ReceivedTrendMark::Unknown(IgnoredAny) => None,
+    });
+    Ok(known.collect())
 }
 
 /// Oldest first.

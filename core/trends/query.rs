@@ -78,6 +78,7 @@ pub struct Trends {
     pub subjects: BTreeMap<String, Vec<Option<ServicePoint>>>,
     pub nodes: BTreeMap<NodeId, Vec<Option<HostPoint>>>,
     /// The deploys of the query's services, or all deploys if the query names nodes. Oldest first.
+    #[serde(deserialize_with = "crate::marks::read_known_marks")]
     pub marks: Vec<TrendMark>,
 }
 

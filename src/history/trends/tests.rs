@@ -4,7 +4,7 @@ use std::fs;
 
 use quorate_host::cluster_time::cluster_now;
 use quorate_model::front::RequestCounts;
-use quorate_trends::{HEAD_BYTES, TrendQuery, TrendRecorder, TrendSample, TrendSpan, TrendSubject};
+use quorate_trends::{HEAD_BYTES, TrendQuery, TrendRecorder, TrendSample, TrendSpan, TrendSubject, Trends};
 
 use super::{FOLDER, TrendSaving, TrendStore, files};
 
@@ -80,4 +80,14 @@ fn blocks_that_cannot_be_written_are_in_answers_and_are_saved_later() {
     fs::remove_file(dir.path().join(FOLDER)).unwrap();
     store.save(TrendSaving::Everything).unwrap();
     assert_eq!(count_requests(&TrendStore::new(dir.path(), 2)), 120);
+}
+
+#[test]
+fn an_answer_with_a_mark_of_a_later_release_is_read_without_it() {
+    let json = r#"{"marks": [
+        {"at": 1, "services": [], "kind": {"reboot": {"node": "n1"}}},
+        {"at": 2, "services": ["web"], "kind": {"version": {"service": "web", "version": 3}}}
+    ]}"#;
+    let trends: Trends = serde_json::from_str(json).unwrap();
+    assert_eq!(Vec::from_iter(trends.marks.iter().map(|mark| mark.at.0)), [2]);
 }
