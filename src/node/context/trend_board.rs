@@ -22,6 +22,8 @@ pub(crate) struct TrendBoard {
     pub(crate) generations: Mutex<BTreeMap<NodeId, u64>>,
     /// When the other nodes were last asked for their newest blocks. The lock is held while they are asked.
     pub(crate) asked_at: tokio::sync::Mutex<Option<Instant>>,
+    /// Queries wait for this lock, so that a burst of them does not take up the threads for work on the disk.
+    pub(crate) query_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl TrendBoard {
@@ -33,6 +35,7 @@ impl TrendBoard {
             marked: Mutex::default(),
             generations: Mutex::default(),
             asked_at: tokio::sync::Mutex::default(),
+            query_turn: Arc::default(),
         }
     }
 

@@ -24,7 +24,14 @@ pub(crate) async fn read_trends(context: Arc<NodeContext>, query: TrendQuery) ->
         });
     }
     tokio::join!(exchange::fetch_newest(&context), marks::mark_deploys(&context));
-    let answer = context.local_work.trends.use_store(move |store| store.answer(&query)).await;
+    let board = &context.local_work.trends;
+    let turn = board.query_turn.clone().lock_owned().await;
+    let answer = board
+        .use_store(move |store| {
+            let _turn = turn;
+            store.answer(&query)
+        })
+        .await;
     answer.ok_or(SubmitError::Stopping)?.map_err(|error| SubmitError::Refused {
         because: format!("{} cannot read the files of its graphs: {error}", context.node_id()),
         remedy: "ask another node".to_owned(),
