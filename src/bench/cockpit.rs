@@ -61,7 +61,7 @@ pub(super) struct CockpitReport {
     frames: Vec<FrameFigures>,
     /// The time to forecast the loss of one node.
     forecast_ms: f64,
-    graphs: TrendWeekFigures,
+    graphs: Option<TrendWeekFigures>,
     terminals: Vec<TerminalFigures>,
 }
 
@@ -78,7 +78,7 @@ impl CockpitReport {
             let _ = writeln!(text, "the slowest screen: {screen}, with {slow_frame:.2} ms a frame at p99");
         }
         let _ = writeln!(text, "the forecast of one node's death: {:.1} ms", self.forecast_ms);
-        text.push_str(&self.graphs.format_line());
+        text.extend(self.graphs.as_ref().map(TrendWeekFigures::format_line));
         if !self.terminals.is_empty() {
             text.push_str(
                 "\non a terminal          first paint  first data  key p50   p99 (ms)  idle bytes a second\n",
@@ -109,7 +109,8 @@ pub(super) fn measure_cockpit(args: &BenchCockpitArgs) -> anyhow::Result<Cockpit
     } else {
         measure_terminals(&program, Duration::from_millis(args.time.0))?
     };
-    Ok(CockpitReport { nodes: args.nodes, frames, forecast_ms, graphs: measure_trend_week()?, terminals })
+    let graphs = (args.time.0 > 0).then(measure_trend_week).transpose()?;
+    Ok(CockpitReport { nodes: args.nodes, frames, forecast_ms, graphs, terminals })
 }
 
 fn time_work<T>(took: &mut Vec<f64>, work: impl FnOnce() -> T) -> T {
