@@ -92,10 +92,10 @@ pub struct ServicePoint {
     pub errors: u64,
     /// The 95th percentile of the response time, interpolated in a histogram.
     pub p95_ms: Option<u32>,
-    /// The mean use of processors, in thousandths of a core.
-    pub cpu: u32,
-    /// In MiB: the peak on one host, or the highest mean of all hosts together if that is more.
-    pub memory: u32,
+    /// The mean use of processors, in thousandths of a core. It is missing if no node has measured an instance.
+    pub cpu: Option<u32>,
+    /// In MiB: the peak on one host, or the highest mean of all hosts together if that is more. It is missing with `cpu`.
+    pub memory: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

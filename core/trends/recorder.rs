@@ -116,7 +116,8 @@ impl TrendRecorder {
                 let mut sums = ServiceSums::default();
                 sums.0[CPU_TIME] = u64::from(load.cpu) * length;
                 sums.0[MEMORY_TIME] = load.memory_mib.saturating_mul(length);
-                sums.0[MEMORY_PEAK] = load.memory_mib;
+                // A peak of 0 means that nothing was measured.
+                sums.0[MEMORY_PEAK] = load.memory_mib.max(1);
                 open.include(name, minute, &sums, MAX_LOADS);
             }
         }

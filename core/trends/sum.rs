@@ -117,13 +117,14 @@ fn fold_steps(steps: &[SubjectStep], cluster_seconds: &[u64]) -> Option<ServiceP
         seconds += if step.request_seconds > 0 { step.request_seconds } else { *recorded };
         memory = memory.max(mean(step.sums.0[MEMORY_TIME], *recorded));
     }
+    let has_load = sums.0[MEMORY_PEAK] > 0;
     Some(ServicePoint {
         seconds: narrow(seconds),
         requests: sums.count_requests(),
         errors: sums.0[ERRORS],
         p95_ms: sums.find_p95_ms(),
-        cpu: mean(sums.0[CPU_TIME], cluster_seconds.iter().sum()),
-        memory: memory.max(narrow(sums.0[MEMORY_PEAK])),
+        cpu: has_load.then(|| mean(sums.0[CPU_TIME], cluster_seconds.iter().sum())),
+        memory: has_load.then(|| memory.max(narrow(sums.0[MEMORY_PEAK]))),
     })
 }
 

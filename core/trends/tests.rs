@@ -105,8 +105,14 @@ fn an_hour_six_days_ago_has_each_minute() {
     let blocks = record("n1", 1, 0..180, &sample(300, 3));
     let query = TrendQuery { until: Some(time(3_600)), ..query(TrendSpan::Hour) };
     let trends = answer(&blocks, &query, time(6 * 86_400));
-    let point =
-        ServicePoint { seconds: 60, requests: 100, errors: 1, p95_ms: Some(98), cpu: 200, memory: 100 };
+    let point = ServicePoint {
+        seconds: 60,
+        requests: 100,
+        errors: 1,
+        p95_ms: Some(98),
+        cpu: Some(200),
+        memory: Some(100),
+    };
     assert_eq!(trends.from, time(0));
     assert_eq!(list_points(&trends), [point; 3]);
     assert_eq!(trends.nodes[&query.nodes[0]][2..4], [Some(HOST), None]);
@@ -119,7 +125,7 @@ fn replicas_add_up_but_a_move_or_a_restart_doubles_nothing() {
         blocks.extend(record("n1", 1, first, &sample(0, 0)));
         blocks.extend(record(node, 2, second, &sample(0, 0)));
         let point = list_points(&answer(&blocks, &query(TrendSpan::Day), time(300)))[0];
-        (point.cpu, point.memory)
+        (point.cpu.unwrap(), point.memory.unwrap())
     };
     assert_eq!(load_of(0..300, "n2", 0..295), (400, 200));
     assert_eq!(load_of(0..100, "n2", 100..300), (200, 100));
@@ -181,4 +187,12 @@ fn a_mark_keeps_its_services_and_its_failure() {
     assert_eq!(marks.select(time(0), time(9), Some(&["web"].into())), [mark(&["web"], true)]);
     assert!(marks.select(time(0), time(9), Some(&["db"].into())).is_empty());
     assert!(marks.select(time(6), time(9), None).is_empty());
+}
+
+#[test]
+fn requests_that_a_front_has_counted_without_its_node_have_no_load() {
+    let blocks =
+        record("n1", 1, 0..60, &TrendSample { requests: sample(9, 0).requests, ..TrendSample::default() });
+    let point = list_points(&answer(&blocks, &query(TrendSpan::Hour), time(60)))[0];
+    assert_eq!((point.requests, point.cpu, point.memory), (9, None, None));
 }

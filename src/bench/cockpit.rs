@@ -200,8 +200,8 @@ fn make_up_trends(query: TrendQuery, now: WallMs) -> Trends {
             requests,
             errors: requests / 1_000,
             p95_ms: Some(level),
-            cpu: level,
-            memory: level,
+            cpu: Some(level),
+            memory: Some(level),
         })
     }));
     let host = Vec::from_iter(levels().map(|level| {

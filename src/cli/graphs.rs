@@ -96,8 +96,8 @@ fn format_service(trends: &Trends, points: &[Option<ServicePoint>]) -> String {
             point.requests.to_string(),
             point.errors.to_string(),
             point.p95_ms.map(|ms| format!("{ms} ms")).unwrap_or_default(),
-            format!("{:.3}", f64::from(point.cpu) / 1_000.0),
-            format_bytes(u64::from(point.memory) << 20),
+            point.cpu.map(|cpu| format!("{:.3}", f64::from(cpu) / 1_000.0)).unwrap_or_default(),
+            point.memory.map(|mib| format_bytes(u64::from(mib) << 20)).unwrap_or_default(),
         ]);
     }
     table.render(NOTHING_RECORDED)

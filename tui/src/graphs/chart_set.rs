@@ -197,8 +197,8 @@ fn chart_services(points: &[Option<ServicePoint>], hosts: &[HostCharts]) -> Vec<
     let fullest_at =
         |point: usize| hosts.iter().filter_map(|host| *host.charts[2].series.values.get(point)?).max();
     charts.extend([
-        chart("cpu cores", ChartUnit::Cores, TextRole::Ok, |point| Some(u64::from(point.cpu))),
-        chart("memory", ChartUnit::Mebibytes, TextRole::Notice, |point| Some(u64::from(point.memory))),
+        chart("cpu cores", ChartUnit::Cores, TextRole::Ok, |point| point.cpu.map(u64::from)),
+        chart("memory", ChartUnit::Mebibytes, TextRole::Notice, |point| point.memory.map(u64::from)),
         chart_usage("host disk", TextRole::Accent, (0..points.len()).map(fullest_at).collect()),
     ]);
     charts

@@ -37,7 +37,7 @@ impl PeriodFigures {
             requests,
             p95_ms: median.map(|(ms, _)| u64::from(ms)),
             error_share: (requests > 0).then(|| share_of(errors, requests)),
-            memory_mib: points.iter().flatten().map(|point| u64::from(point.memory)).max(),
+            memory_mib: points.iter().flatten().filter_map(|point| point.memory.map(u64::from)).max(),
         }
     }
 }
