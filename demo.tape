@@ -14,8 +14,8 @@ Type "quorate demo"
 Enter
 Wait+Screen@120s /Any one node may die/
 Wait+Screen@30s /to cut off n2/
-# The graphs get one point a minute. This is two waves of the visitors.
-Sleep 720s
+# The graphs fill with a point every five seconds.
+Sleep 120s
 Show
 
 # Home, with the release and the traffic of the project shop.

@@ -3,7 +3,7 @@
 
 It needs the Debian packages tmux, python3-pyte, python3-pil and fonts-dejavu-core. VHS can play the same tape, but
 takes a browser and films the waits in full. Here a pause is one frame, and a wait runs five times as fast.
-The tape lets the demo run for twelve minutes before the first frame, so that the graphs have points.
+The tape lets the demo run for two minutes before the first frame, so that the graphs have points.
 """
 
 import functools

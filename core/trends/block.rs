@@ -1,7 +1,8 @@
 //! The bytes of a block, which are the same on disk and between nodes.
 //!
 //! A head of fixed size is followed by three sections with the same samples, in steps of 30, 5 and 1 minutes. Each part
-//! has a checksum, so a query reads only the section that it needs.
+//! has a checksum, so a query reads only the section that it needs. A fourth section, the detail, has steps of five
+//! seconds. It is empty except in the first minutes of a record.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,15 +12,17 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cells::HostSums;
-use crate::query::TrendSpan;
+use crate::query::{DETAIL_STEP, TrendSpan};
 
-/// With the longest name and the largest numbers, a head needs 229 bytes.
+/// With the longest name and the largest numbers, a head needs at most 248 bytes.
 pub const HEAD_BYTES: usize = 256;
 const MAX_BLOCK_BYTES: u64 = 16 << 20;
 const FORMAT: u8 = 1;
 pub(crate) const HOUR_MS: u64 = 3_600_000;
 /// The spans whose steps the sections have, in their order.
 pub(crate) const SECTION_SPANS: [TrendSpan; 3] = [TrendSpan::Week, TrendSpan::Day, TrendSpan::Hour];
+pub(crate) const DETAIL_SECTION: usize = 3;
+pub(crate) const DETAIL_SECONDS: u64 = DETAIL_STEP.0 / 1_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TrendBlockId {
@@ -49,11 +52,13 @@ pub struct TrendBlockHead {
     pub until_second: u64,
     /// The recorded seconds of each minute.
     pub(crate) seconds: Vec<u8>,
+    /// The second of the hour at which the detail begins, if the block has any. It has no gap until the last sample.
+    pub(crate) detail_from: Option<u16>,
     /// The length and the checksum of each section.
-    pub(crate) sections: [(u32, u64); 3],
+    pub(crate) sections: [(u32, u64); 4],
 }
 
-/// Steps are numbered from the start of the hour.
+/// Steps are numbered from the start of the hour, and those of the detail from its first one.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct TrendSection<'a> {
     pub(crate) host: Vec<(u8, HostSums)>,
@@ -78,6 +83,12 @@ impl TrendBlockHead {
         HEAD_BYTES as u64 + self.sections.iter().map(|(length, _)| u64::from(*length)).sum::<u64>()
     }
 
+    /// The seconds since 1970 that the detail covers.
+    pub(crate) fn detailed_seconds(&self) -> Option<Range<u64>> {
+        let hour = u64::from(self.id.hour) * 3_600;
+        Some(hour + u64::from(self.detail_from?)..self.until_second.min(hour + 3_600))
+    }
+
     pub(crate) fn locate_section(&self, section: usize) -> Range<usize> {
         let before: usize = self.sections[..section].iter().map(|(length, _)| *length as usize).sum();
         let start = HEAD_BYTES + before;
@@ -100,7 +111,7 @@ pub struct TrendBlock {
 }
 
 impl TrendBlock {
-    pub(crate) fn assemble(mut head: TrendBlockHead, sections: &[Vec<u8>; 3]) -> Self {
+    pub(crate) fn assemble(mut head: TrendBlockHead, sections: &[Vec<u8>; 4]) -> Self {
         head.sections = sections.each_ref().map(|section| (section.len() as u32, xxh3_64(section)));
         // Postcard cannot fail on plain data.
         let mut body = postcard::to_stdvec(&(FORMAT, &head)).unwrap_or_default();
@@ -116,7 +127,7 @@ impl TrendBlock {
     /// Returns `None` if any part is damaged.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let head = TrendBlockHead::decode(bytes).filter(|head| head.count_bytes() == bytes.len() as u64)?;
-        for section in 0..SECTION_SPANS.len() {
+        for section in 0..head.sections.len() {
             head.decode_section(section, &bytes[head.locate_section(section)])?;
         }
         Some(Self { head, bytes: bytes.into() })

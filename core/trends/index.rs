@@ -44,6 +44,12 @@ impl TrendIndex {
         self.blocks.values().map(|(head, _)| head)
     }
 
+    /// True if the whole record is from the last hour and has detail.
+    pub fn is_young(&self, now: WallMs) -> bool {
+        self.list_heads()
+            .all(|head| head.detailed_seconds().is_some_and(|seconds| seconds.start + 3_600 > now.0 / 1_000))
+    }
+
     /// Returns the kept block that has all samples of this one.
     pub fn find_container(&self, id: TrendBlockId) -> Option<TrendBlockId> {
         self.list_ids(ids_of(id.hour, id.run..=id.run)).find(|kept| kept.contains(id))

@@ -17,6 +17,8 @@ mod tests;
 pub use block::{HEAD_BYTES, TrendBlock, TrendBlockHead, TrendBlockId};
 pub use index::TrendIndex;
 pub use marks::{TrendMark, TrendMarkKind, TrendMarks};
-pub use query::{HostPoint, ServicePoint, TrendQuery, TrendSpan, TrendSubject, Trends};
+pub use query::{
+    DETAIL_POINTS, DETAIL_STEP, HostPoint, ServicePoint, TrendQuery, TrendSpan, TrendSubject, Trends,
+};
 pub use recorder::{TrendLoad, TrendRecorder, TrendSample};
 pub use sum::sum_blocks;

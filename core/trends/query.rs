@@ -9,6 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::marks::TrendMark;
 
+/// The step of a record that is only minutes old, and so has too few whole minutes for a graph.
+pub const DETAIL_STEP: Millis = Millis(5_000);
+/// A query for an hour gets that step only if it allows this many points.
+pub const DETAIL_POINTS: u32 = 720;
+
 /// The length of a graph's axis of time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -30,7 +35,7 @@ impl TrendSpan {
         }
     }
 
-    /// The shortest time between two points. Blocks store their sums in these steps.
+    /// The usual time between two points. Blocks store their sums in these steps.
     pub const fn step(self) -> Millis {
         match self {
             Self::Hour => Millis(60_000),

@@ -9,13 +9,17 @@ use std::ops::Range;
 use quorate_model::front::{MAX_COUNTED_SERVICES, RequestCounts};
 use quorate_model::ids::{NodeId, ServiceName};
 
-use crate::block::{SECTION_SPANS, TrendBlock, TrendBlockHead, TrendBlockId, TrendSection};
+use crate::block::{DETAIL_SECONDS, SECTION_SPANS, TrendBlock, TrendBlockHead, TrendBlockId, TrendSection};
 use crate::cells::{CPU_TIME, HostSums, MEMORY_PEAK, MEMORY_TIME, ServiceSums};
 use crate::query::{HostPoint, TrendSpan};
 
 const TAIL_SECONDS: u64 = 300;
 /// The most services whose load a host records in one hour. Services with requests have room beyond that.
 const MAX_LOADS: usize = 500;
+/// A young record has detail for this long.
+const YOUNG_SECONDS: u64 = 1_200;
+/// With more services on a host, the detail would be too much to store and send after each sample.
+const MAX_DETAILED_SERVICES: usize = 32;
 
 /// What the instances of one service use on one host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -33,9 +37,16 @@ pub struct TrendSample {
     pub host: Option<HostPoint>,
 }
 
-/// A block that still takes samples. Its series are ordered by minute.
+/// A block that still takes samples.
 struct OpenTrendBlock {
     head: TrendBlockHead,
+    minutes: OpenTrendSeries,
+    detail: OpenTrendSeries,
+}
+
+/// Each series is ordered by step.
+#[derive(Default)]
+struct OpenTrendSeries {
     host: Vec<(u8, HostSums)>,
     services: BTreeMap<ServiceName, Vec<(u8, ServiceSums)>>,
 }
@@ -44,6 +55,8 @@ pub struct TrendRecorder {
     node: NodeId,
     run: u64,
     samples: u64,
+    /// The seconds since 1970 in which samples get detail.
+    detailed: Range<u64>,
     hour: Option<OpenTrendBlock>,
     tail: Option<OpenTrendBlock>,
     finished: Vec<TrendBlock>,
@@ -52,7 +65,12 @@ pub struct TrendRecorder {
 impl TrendRecorder {
     /// No other recorder may ever have the same `run`.
     pub fn new(node: NodeId, run: u64) -> Self {
-        Self { node, run, samples: 0, hour: None, tail: None, finished: Vec::new() }
+        Self { node, run, samples: 0, detailed: 0..0, hour: None, tail: None, finished: Vec::new() }
+    }
+
+    /// Also records steps of five seconds in the minutes around this second. The first sample may reach back before it.
+    pub fn begin_detail(&mut self, second: u64) {
+        self.detailed = second.saturating_sub(YOUNG_SECONDS)..second + YOUNG_SECONDS;
     }
 
     /// Spreads a sample evenly over a time, given in seconds since 1970. At most the last week of that time is used.
@@ -64,7 +82,8 @@ impl TrendRecorder {
         };
         let mut from = start;
         while from < end {
-            let until = end.min((from / 60 + 1) * 60);
+            let step = if self.detailed.contains(&from) { DETAIL_SECONDS } else { 60 };
+            let until = end.min((from / step + 1) * step);
             if (from, until) == (start, end) {
                 self.record_in_minute(from..until, sample, |count| count);
             } else {
@@ -96,30 +115,20 @@ impl TrendRecorder {
         let minute = (seconds.start / 60 % 60) as u8;
         let length = seconds.end - seconds.start;
         for open in [&mut self.hour, &mut self.tail] {
-            let open = open.get_or_insert_with(|| OpenTrendBlock::new(id, self.node.clone()));
+            let open = open.get_or_insert_with(|| OpenTrendBlock::new(id, self.node.clone(), seconds.start));
+            if let Some(step) = open.find_detail_step(seconds.start)
+                && self.detailed.contains(&seconds.start)
+            {
+                open.detail.add_sample(step, length, sample, share);
+            } else {
+                open.head.detail_from = None;
+                open.detail = OpenTrendSeries::default();
+            }
             open.head.id.last = id.last;
             open.head.until_second = seconds.end;
             let recorded = &mut open.head.seconds[usize::from(minute)];
             *recorded = (*recorded + length as u8).min(60);
-            if let Some(host) = sample.host {
-                find_step(&mut open.host, minute).include(&HostSums::of_point(host, length));
-            }
-            for (name, counts) in &sample.requests {
-                open.include(
-                    name,
-                    minute,
-                    &ServiceSums::of_requests(counts, share),
-                    MAX_LOADS + MAX_COUNTED_SERVICES,
-                );
-            }
-            for (name, load) in &sample.loads {
-                let mut sums = ServiceSums::default();
-                sums.0[CPU_TIME] = u64::from(load.cpu) * length;
-                sums.0[MEMORY_TIME] = load.memory_mib.saturating_mul(length);
-                // A peak of 0 means that nothing was measured.
-                sums.0[MEMORY_PEAK] = load.memory_mib.max(1);
-                open.include(name, minute, &sums, MAX_LOADS);
-            }
+            open.minutes.add_sample(minute, length, sample, share);
         }
     }
 
@@ -133,40 +142,81 @@ impl TrendRecorder {
 }
 
 impl OpenTrendBlock {
-    fn new(id: TrendBlockId, node: NodeId) -> Self {
-        let head = TrendBlockHead { id, node, until_second: 0, seconds: vec![0; 60], sections: [(0, 0); 3] };
-        Self { head, host: Vec::new(), services: BTreeMap::new() }
+    fn new(id: TrendBlockId, node: NodeId, second: u64) -> Self {
+        let head = TrendBlockHead {
+            id,
+            node,
+            until_second: second,
+            seconds: vec![0; 60],
+            detail_from: Some((second % 3_600) as u16),
+            sections: [(0, 0); 4],
+        };
+        Self { head, minutes: OpenTrendSeries::default(), detail: OpenTrendSeries::default() }
     }
 
     fn count_seconds(&self) -> u64 {
         self.head.seconds.iter().copied().map(u64::from).sum()
     }
 
-    fn include(&mut self, name: &ServiceName, minute: u8, sums: &ServiceSums, max_services: usize) {
-        if let Some(series) = self.services.get_mut(name) {
-            find_step(series, minute).include(sums);
-        } else if self.services.len() < max_services {
-            self.services.insert(name.clone(), vec![(minute, *sums)]);
+    /// Returns `None` if the detail cannot take a sample that begins at this second.
+    fn find_detail_step(&self, second: u64) -> Option<u8> {
+        let Range { start, end } = self.head.detailed_seconds()?;
+        if !(start..=end).contains(&second) || self.detail.services.len() > MAX_DETAILED_SERVICES {
+            return None;
         }
+        u8::try_from(second / DETAIL_SECONDS - start / DETAIL_SECONDS).ok()
     }
 
     fn encode(&self) -> TrendBlock {
-        let sections = SECTION_SPANS.map(|span| self.encode_section((span.step().0 / 60_000) as u8));
-        TrendBlock::assemble(self.head.clone(), &sections)
+        let [week, day, hour] =
+            SECTION_SPANS.map(|span| self.minutes.encode_section((span.step().0 / 60_000) as u8));
+        TrendBlock::assemble(self.head.clone(), &[week, day, hour, self.detail.encode_section(1)])
+    }
+}
+
+impl OpenTrendSeries {
+    fn add_sample(&mut self, step: u8, length: u64, sample: &TrendSample, share: impl Fn(u64) -> u64 + Copy) {
+        if let Some(host) = sample.host {
+            find_step(&mut self.host, step).include(&HostSums::of_point(host, length));
+        }
+        for (name, counts) in &sample.requests {
+            self.include(
+                name,
+                step,
+                &ServiceSums::of_requests(counts, share),
+                MAX_LOADS + MAX_COUNTED_SERVICES,
+            );
+        }
+        for (name, load) in &sample.loads {
+            let mut sums = ServiceSums::default();
+            sums.0[CPU_TIME] = u64::from(load.cpu) * length;
+            sums.0[MEMORY_TIME] = load.memory_mib.saturating_mul(length);
+            // A peak of 0 means that nothing was measured.
+            sums.0[MEMORY_PEAK] = load.memory_mib.max(1);
+            self.include(name, step, &sums, MAX_LOADS);
+        }
     }
 
-    fn encode_section(&self, step_minutes: u8) -> Vec<u8> {
+    fn include(&mut self, name: &ServiceName, step: u8, sums: &ServiceSums, max_services: usize) {
+        if let Some(series) = self.services.get_mut(name) {
+            find_step(series, step).include(sums);
+        } else if self.services.len() < max_services {
+            self.services.insert(name.clone(), vec![(step, *sums)]);
+        }
+    }
+
+    fn encode_section(&self, joined_steps: u8) -> Vec<u8> {
         let mut encoded: Vec<Vec<u8>> = Vec::new();
         for series in self.services.values() {
             let mut bytes = Vec::new();
-            for (step, sums) in roll_up(series, step_minutes, ServiceSums::include) {
+            for (step, sums) in roll_up(series, joined_steps, ServiceSums::include) {
                 bytes.push(step);
                 sums.encode(&mut bytes);
             }
             encoded.push(bytes);
         }
         let section = TrendSection {
-            host: roll_up(&self.host, step_minutes, HostSums::include),
+            host: roll_up(&self.host, joined_steps, HostSums::include),
             services: self
                 .services
                 .keys()
@@ -188,10 +238,10 @@ fn find_step<T: Default>(series: &mut Vec<(u8, T)>, step: u8) -> &mut T {
     &mut series[position].1
 }
 
-fn roll_up<T: Default>(minutes: &[(u8, T)], step_minutes: u8, include: fn(&mut T, &T)) -> Vec<(u8, T)> {
+fn roll_up<T: Default>(series: &[(u8, T)], joined_steps: u8, include: fn(&mut T, &T)) -> Vec<(u8, T)> {
     let mut steps = Vec::new();
-    for (minute, sums) in minutes {
-        include(find_step(&mut steps, *minute / step_minutes), sums);
+    for (step, sums) in series {
+        include(find_step(&mut steps, *step / joined_steps), sums);
     }
     steps
 }

@@ -7,11 +7,11 @@ use std::rc::Rc;
 use quorate_model::ids::NodeId;
 use quorate_model::units::WallMs;
 
-use crate::block::{HOUR_MS, SECTION_SPANS, TrendBlockHead, TrendBlockId};
+use crate::block::{DETAIL_SECONDS, DETAIL_SECTION, HOUR_MS, SECTION_SPANS, TrendBlockHead, TrendBlockId};
 use crate::cells::{CPU_TIME, ERRORS, HostSums, MEMORY_PEAK, MEMORY_TIME, ServiceSums};
 use crate::index::TrendIndex;
 use crate::marks::TrendMarks;
-use crate::query::{ServicePoint, TrendQuery, Trends};
+use crate::query::{DETAIL_POINTS, DETAIL_STEP, ServicePoint, TrendQuery, TrendSpan, Trends};
 
 /// A new point begins this late, when every host has a sample in it. Otherwise each graph would end with a drop.
 const SETTLING_MS: u64 = 6_000;
@@ -28,15 +28,18 @@ struct TrendGrid {
 }
 
 impl TrendGrid {
-    fn of_query(query: &TrendQuery, now: WallMs) -> Self {
-        let most = query.span.length().0 / query.span.step().0;
+    fn of_query(query: &TrendQuery, now: WallMs, is_young: bool) -> Self {
+        let is_detailed = is_young && query.span == TrendSpan::Hour && query.points >= DETAIL_POINTS;
+        let finest = if is_detailed { DETAIL_STEP } else { query.span.step() };
+        let most = query.span.length().0 / finest.0;
         let widening = if query.points == 0 { 1 } else { most.div_ceil(query.points.into()) };
-        let point_ms = query.span.step().0 * widening;
+        let point_ms = finest.0 * widening;
         let points = most.div_ceil(widening);
         let until = query.until.map_or(now.0.saturating_sub(SETTLING_MS), |until| until.min(now).0);
         let section = SECTION_SPANS.iter().take_while(|span| !point_ms.is_multiple_of(span.step().0)).count();
         let from = until.div_ceil(point_ms).saturating_sub(points) * point_ms;
-        Self { from, points: points as usize, point_ms, section, step_ms: SECTION_SPANS[section].step().0 }
+        let step_ms = SECTION_SPANS.get(section).map_or(DETAIL_STEP, |span| span.step()).0;
+        Self { from, points: points as usize, point_ms, section, step_ms }
     }
 
     fn until(&self) -> u64 {
@@ -61,9 +64,18 @@ impl TrendGrid {
     fn count_seconds(&self, heads: &[&TrendBlockHead]) -> Vec<u64> {
         let mut seconds = vec![0; self.count_steps()];
         for head in heads {
-            for (minute, recorded) in head.seconds.iter().enumerate() {
-                if let Some(step) = self.find_step(head, minute as u64 * 60_000) {
-                    seconds[step] = u64::min(seconds[step] + u64::from(*recorded), self.step_ms / 1_000);
+            let mut add = |offset_ms: u64, recorded: u8| {
+                if let Some(step) = self.find_step(head, offset_ms) {
+                    seconds[step] = u64::min(seconds[step] + u64::from(recorded), self.step_ms / 1_000);
+                }
+            };
+            if self.section == DETAIL_SECTION {
+                for second in head.detailed_seconds().unwrap_or_default() {
+                    add(second % 3_600 * 1_000, 1);
+                }
+            } else {
+                for (minute, recorded) in head.seconds.iter().enumerate() {
+                    add(minute as u64 * 60_000, *recorded);
                 }
             }
         }
@@ -137,7 +149,7 @@ pub fn sum_blocks<E>(
     marks: &TrendMarks,
     mut read: impl FnMut(TrendBlockId, Range<usize>) -> Result<Vec<u8>, E>,
 ) -> Result<(Trends, Vec<TrendBlockId>), E> {
-    let mut sum = TrendSum::new(query, now);
+    let mut sum = TrendSum::new(query, TrendGrid::of_query(query, now, index.is_young(now)));
     let mut damaged = Vec::new();
     for (head, node_seconds) in sum.select_blocks(index) {
         let bytes = read(head.id, head.locate_section(sum.grid.section))?;
@@ -163,8 +175,7 @@ struct TrendSum<'a> {
 }
 
 impl<'a> TrendSum<'a> {
-    fn new(query: &'a TrendQuery, now: WallMs) -> Self {
-        let grid = TrendGrid::of_query(query, now);
+    fn new(query: &'a TrendQuery, grid: TrendGrid) -> Self {
         let mut positions: BTreeMap<&str, BTreeSet<usize>> = BTreeMap::new();
         for (position, subject) in query.subjects.iter().enumerate() {
             for service in &subject.services {
@@ -207,7 +218,9 @@ impl<'a> TrendSum<'a> {
     fn include_block(&mut self, head: &TrendBlockHead, bytes: &[u8], node_seconds: &[u64]) -> Option<()> {
         let grid = &self.grid;
         let section = head.decode_section(grid.section, bytes)?;
-        let find_step = |number: u8| grid.find_step(head, u64::from(number) * grid.step_ms);
+        let detail_from = head.detail_from.filter(|_| grid.section == DETAIL_SECTION);
+        let first = detail_from.map_or(0, |second| u64::from(second) / DETAIL_SECONDS);
+        let find_step = |number: u8| grid.find_step(head, (first + u64::from(number)) * grid.step_ms);
         self.blocks += 1;
         if let Some(points) = self.hosts.get_mut(&head.node) {
             points.resize(grid.points, HostSums::default());

@@ -8,8 +8,9 @@ use quorate_model::units::WallMs;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
-    HostPoint, ServicePoint, TrendBlock, TrendBlockId, TrendIndex, TrendLoad, TrendMark, TrendMarkKind,
-    TrendMarks, TrendQuery, TrendRecorder, TrendSample, TrendSpan, TrendSubject, Trends, sum_blocks,
+    DETAIL_POINTS, HostPoint, ServicePoint, TrendBlock, TrendBlockId, TrendIndex, TrendLoad, TrendMark,
+    TrendMarkKind, TrendMarks, TrendQuery, TrendRecorder, TrendSample, TrendSpan, TrendSubject, Trends,
+    sum_blocks,
 };
 
 /// The start of an hour, in seconds.
@@ -195,4 +196,30 @@ fn requests_that_a_front_has_counted_without_its_node_have_no_load() {
         record("n1", 1, 0..60, &TrendSample { requests: sample(9, 0).requests, ..TrendSample::default() });
     let point = list_points(&answer(&blocks, &query(TrendSpan::Hour), time(60)))[0];
     assert_eq!((point.requests, point.cpu, point.memory), (9, None, None));
+}
+
+#[test]
+fn a_young_record_has_a_point_every_five_seconds_and_the_same_totals_later() {
+    let detailed = TrendQuery { points: DETAIL_POINTS, ..query(TrendSpan::Hour) };
+    for (samples, step_ms) in [(100, 5_000), (250, 60_000)] {
+        // The samples straddle the steps, and the end of an hour.
+        let first = 3_502;
+        let mut recorder = TrendRecorder::new("n1".parse().unwrap(), 1);
+        recorder.begin_detail(START + first);
+        let mut blocks = Vec::new();
+        for number in 0..samples {
+            let second = START + first + number * 5;
+            recorder.record(second..second + 5, &sample(10, 0));
+            blocks.extend(recorder.take_blocks());
+        }
+        let now = time(first + samples * 5 + 10);
+        let trends = answer(&blocks, &detailed, now);
+        assert_eq!(trends.step_ms, step_ms);
+        let points = list_points(&trends);
+        assert_eq!(points.iter().map(|point| point.requests).sum::<u64>(), samples * 10);
+        for point in points {
+            assert_eq!((point.requests, point.cpu), (u64::from(point.seconds) * 2, Some(200)));
+        }
+        assert_eq!(answer(&blocks, &query(TrendSpan::Hour), now).step_ms, 60_000);
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quorate_model::ids::{NodeId, Revision, ServiceName};
 use quorate_model::units::WallMs;
-use quorate_trends::{ServicePoint, TrendQuery, TrendSpan, TrendSubject, Trends};
+use quorate_trends::{DETAIL_POINTS, DETAIL_STEP, ServicePoint, TrendQuery, TrendSpan, TrendSubject, Trends};
 use quorate_view::incidents::IncidentReport;
 use quorate_view::{ClusterKind, ClusterView};
 
@@ -24,16 +24,30 @@ const EAGER_INTERVAL_MS: u64 = 5_000;
 const OVERTAKE_MS: u64 = 1_000;
 const ROWS_GAP_MS: u64 = 250;
 const ROW_POINTS: u32 = 24;
+/// A row's graph needs a point for each of its columns.
+const MIN_ROW_POINTS: usize = 12;
+/// More rows would exceed the points that the API gives in one answer.
+const MAX_DETAILED_ROWS: usize = 32;
 const MAX_ROWS: usize = 256;
 const MAX_SERVICES: usize = 1_024;
 const MAX_HOSTS: usize = 64;
 
 impl App {
-    /// Returns the last 24 hours of a row near the board's cursor.
+    /// Returns the last 24 hours of a row near the board's cursor, or the few minutes that a young record has.
     pub(crate) fn day_of_row(&self, row: &TableRow) -> Option<&[Option<ServicePoint>]> {
         let (until, trends) = self.graphs.rows.as_ref()?;
         let is_current = self.past.is_none() || *until == self.held_moment();
-        trends.subjects.get(&row.id()).filter(|_| is_current).map(Vec::as_slice)
+        let points = trends.subjects.get(&row.id()).filter(|_| is_current)?;
+        if !self.are_rows_detailed() {
+            return Some(points.as_slice());
+        }
+        let first =
+            trends.subjects.values().filter_map(|series| series.iter().position(Option::is_some)).min()?;
+        points.get(first.min(points.len().saturating_sub(MIN_ROW_POINTS))..)
+    }
+
+    pub(crate) fn are_rows_detailed(&self) -> bool {
+        self.graphs.rows.as_ref().is_some_and(|(_, trends)| trends.step_ms == DETAIL_STEP.0)
     }
 
     /// Returns the charts of the current subject. Those of another span stay until the next answer arrives.
@@ -119,11 +133,13 @@ impl App {
             return None;
         }
         self.graphs.rows_due_ms = self.now_ms + ROWS_GAP_MS;
+        let subjects = self.list_row_subjects();
+        let is_detailed = self.graphs.has_detail && subjects.len() <= MAX_DETAILED_ROWS;
         let query = TrendQuery {
-            span: TrendSpan::Day,
+            span: if is_detailed { TrendSpan::Hour } else { TrendSpan::Day },
             until: self.held_moment(),
-            points: ROW_POINTS,
-            subjects: self.list_row_subjects(),
+            points: if is_detailed { DETAIL_POINTS } else { ROW_POINTS },
+            subjects,
             nodes: Vec::new(),
         };
         let is_due = |asked: &AskedTrends| {
@@ -160,6 +176,13 @@ impl App {
         let state = &mut self.graphs;
         if let Some(asked) = state.asked_rows.as_mut().filter(|asked| asked.id == id) {
             asked.is_answered = true;
+            if asked.query.points == DETAIL_POINTS
+                && outcome.as_ref().is_ok_and(|trends| trends.step_ms != DETAIL_STEP.0)
+            {
+                // An hour must not pass for the day, which is asked for next.
+                state.has_detail = false;
+                return;
+            }
             state.rows = outcome.ok().map(|trends| (asked.query.until, trends));
             return;
         }
@@ -170,6 +193,7 @@ impl App {
         state.error = outcome.as_ref().err().cloned();
         let old = state.charts.take();
         let Ok(trends) = outcome else { return };
+        state.has_detail |= trends.step_ms == DETAIL_STEP.0;
         let mut set = ChartSet::new(window.clone(), &asked.query, &trends);
         if let Some(old) = old {
             set.keep_earlier_marks(old);
@@ -186,6 +210,9 @@ impl App {
 
 fn build_chart_query(view: &ClusterView, window: &ChartWindow) -> TrendQuery {
     let mut query = TrendQuery { span: window.span, until: window.until, ..TrendQuery::default() };
+    if window.is_fitted && window.span == TrendSpan::Hour {
+        query.points = DETAIL_POINTS;
+    }
     let members: Vec<_> = match &window.subject {
         GraphSubject::Hosts => {
             return TrendQuery { nodes: view.nodes.keys().take(MAX_HOSTS).cloned().collect(), ..query };

@@ -28,8 +28,8 @@ const VISITED: [&str; 4] = ["web", "web", "web", "db"];
 /// The requests per second rise and fall by `RATE_SWING` around this rate.
 const MEAN_RATE: f64 = 5.0;
 const RATE_SWING: f64 = 3.0;
-/// The graphs have at most one point a minute, so a much shorter wave would not show.
-const WAVE_PERIOD: Duration = Duration::from_secs(360);
+/// Once the graphs have only one point a minute, a shorter wave would not show.
+const WAVE_PERIOD: Duration = Duration::from_secs(180);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_ANSWER_BYTES: u64 = 4_096;

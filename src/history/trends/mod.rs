@@ -139,6 +139,11 @@ impl TrendStore {
         self.run.wrapping_add(self.lock_content().losses)
     }
 
+    /// See [`TrendIndex::is_young`].
+    pub fn is_young(&self) -> bool {
+        self.lock_content().index.is_young(cluster_now())
+    }
+
     /// See [`TrendIndex::list_added`].
     pub fn list_added(&self, cursor: u64) -> (Vec<TrendBlockId>, u64) {
         self.lock_content().index.list_added(cursor)

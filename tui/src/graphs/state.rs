@@ -22,6 +22,8 @@ pub(crate) struct GraphState {
     pub is_young: bool,
     /// True if the last answer changed `is_young`. The next one then may not, so two spans cannot take turns forever.
     pub has_changed_span: bool,
+    /// True while the record of the whole cluster is so young that it has a point every few seconds.
+    pub has_detail: bool,
     pub asked_charts: Option<(ChartWindow, AskedTrends)>,
     pub charts: Option<ChartSet>,
     pub error: Option<String>,

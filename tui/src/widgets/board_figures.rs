@@ -27,12 +27,14 @@ fn list_areas(board: &Board, row: Rect) -> impl Iterator<Item = (BoardFact, Rect
     })
 }
 
-pub(super) fn draw_titles(canvas: &mut Canvas<'_>, row: Rect, board: &Board) {
+pub(super) fn draw_titles(canvas: &mut Canvas<'_>, row: Rect, app: &App) {
+    let board = &app.board;
     let from_gap = split_left(row, board.facts_start() - 1, 0).1;
     canvas.fill_area(split_left(from_gap, board.facts.width() + 1, 0).0, TextRole::Base);
     for (fact, area) in list_areas(board, row) {
         let (long, short) = match fact {
             BoardFact::Release => ("release", ""),
+            BoardFact::Requests if app.are_rows_detailed() => ("requests        now", ""),
             BoardFact::Requests => ("requests, 24 h  now", ""),
             BoardFact::Rate => ("requests", "rate"),
             BoardFact::Errors => ("errors", "err"),

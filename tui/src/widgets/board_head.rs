@@ -144,7 +144,7 @@ impl BoardHead<'_> {
         let dashes = canvas.glyphs().horizontal.repeat(usize::from(line.width.saturating_sub(3)));
         canvas.draw_text(line, 0, &format!("  {dashes}"), TextRole::Rule);
         if self.shows_facts() {
-            board_figures::draw_titles(canvas, line, board);
+            board_figures::draw_titles(canvas, line, self.app);
         }
         for (at, (column, members)) in board.columns.iter().zip(&members).enumerate() {
             let name = column_area(board, names, at);

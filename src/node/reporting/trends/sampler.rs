@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use quorate_history::trends::TrendSaving;
+use quorate_history::trends::{TrendSaving, TrendStore};
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
@@ -40,6 +40,9 @@ pub(crate) async fn record_trends(context: Arc<NodeContext>, mut steps: mpsc::Re
     let node = context.node_id().clone();
     let mut recorder = TrendRecorder::new(node.clone(), board.run());
     let started = cluster_now().0 / 1_000;
+    if board.use_store(TrendStore::is_young).await == Some(true) {
+        recorder.begin_detail(started);
+    }
     let found = board.use_store(move |store| store.find_last_second(&node, started + 1)).await;
     let mut last_second = found.flatten().unwrap_or(started);
     // A front outlives its node but not its host, so the first sample reaches back at most to the boot.
