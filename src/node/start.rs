@@ -166,6 +166,7 @@ impl Node {
             None => {}
         }
         if let Some(work) = self.work_runtime.take() {
+            work.block_on(crate::reporting::trends::sampler::save_last_minute(&self.context));
             work.shutdown_timeout(Duration::from_secs(1));
         }
         Some(self.data)

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_history::trends::{TrendSaving, TrendStore};
 use quorate_host::cluster_time::cluster_now;
@@ -15,6 +16,7 @@ use quorate_model::front::{RequestCounts, TRAFFIC_STEP};
 use quorate_model::ids::ServiceName;
 use quorate_trends::{HostPoint, TrendRecorder, TrendSample};
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use super::exchange::TrendSenders;
 use super::marks::mark_deploys;
@@ -25,6 +27,7 @@ const STEP_SECONDS: u64 = TRAFFIC_STEP.0 / 1_000;
 const STEPS_PER_MINUTE: u64 = 60 / STEP_SECONDS;
 /// The load that is measured after a pause, such as a restart of the node, stands for a pause of at most this length.
 const MAX_BRIDGED_SECONDS: u64 = 60;
+const LAST_SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The requests that the ledger has stored since its previous message.
 #[derive(Default)]
@@ -48,15 +51,9 @@ pub(crate) async fn record_trends(context: Arc<NodeContext>, mut steps: mpsc::Re
     // A front outlives its node but not its host, so the first sample reaches back at most to the boot.
     let mut last_uptime = 0;
     let mut senders = TrendSenders::default();
-    let mut stopping = context.wakeups.stopping.subscribe();
     let mut has_warned = false;
     for number in 0..u64::MAX {
-        let stored = tokio::select! {
-            biased;
-            stored = steps.recv() => stored,
-            _ = stopping.changed() => None,
-        };
-        let Some(stored) = stored else { break };
+        let Some(stored) = steps.recv().await else { break };
         let uptime = boot_now().0 / 1_000;
         let seconds =
             find_sampled_time(last_second, cluster_now().0 / 1_000, uptime.saturating_sub(last_uptime));
@@ -86,7 +83,12 @@ pub(crate) async fn record_trends(context: Arc<NodeContext>, mut steps: mpsc::Re
             has_warned = error.is_some();
         }
     }
-    if let Some(Err(error)) = board.use_store(|store| store.save(TrendSaving::Everything)).await {
+}
+
+/// Saves what is still in memory when the node stops.
+pub(crate) async fn save_last_minute(context: &NodeContext) {
+    let saving = context.local_work.trends.use_store(|store| store.save(TrendSaving::Everything));
+    if let Ok(Some(Err(error))) = timeout(LAST_SAVE_TIMEOUT, saving).await {
         tracing::debug!(%error, "the last minute of the graphs cannot be stored");
     }
 }
