@@ -289,7 +289,7 @@ impl<'a> ImportContext<'a> {
     /// Reads a file by its absolute path. A failure is refused, unless an optional file is missing.
     pub fn read_file(&self, at: &SourceKey, path: &str, is_required: bool) -> Option<HostFile> {
         let Some(host) = self.host else {
-            return self.fail(at, format!("the editor cannot read {path}"), USE_COMMAND_LINE);
+            return self.fail(at, format!("{path} cannot be read here"), USE_COMMAND_LINE);
         };
         self.confine_path(at, path)?;
         self.count_bytes(at, BYTES_PER_FILE)?;

@@ -114,7 +114,7 @@ impl Interpolation<'_> {
             return Some(String::new());
         }
         if value.is_none() && self.context.host.is_none() {
-            let message = format!("the editor reads no .env file, so ${name} has no value");
+            let message = format!("no .env file is read here, so ${name} has no value");
             return self.context.fail(self.at, message, &format!("write the value; or {USE_COMMAND_LINE}"));
         }
         if value.is_none() && self.is_secret {

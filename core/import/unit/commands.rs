@@ -122,7 +122,7 @@ impl UnitTranslation<'_> {
             return Some(vec![pattern.to_owned()]);
         }
         let Some(host) = context.host else {
-            return context.fail(at, format!("the editor cannot read {pattern}"), USE_COMMAND_LINE);
+            return context.fail(at, format!("{pattern} cannot be read here"), USE_COMMAND_LINE);
         };
         let listed =
             host.list_names(&format!("{folder}/")).map_err(|why| format!("{folder} cannot be read: {why}"));
