@@ -7,10 +7,29 @@ use crate::command_table::ALL;
 use crate::commands;
 use crate::commands::{CommandEntry, UiCommand};
 
+/// An operator's file may be older than the keys of these commands, so they give way to it without a warning.
+const YIELDING: [UiCommand; 7] = [
+    UiCommand::Backups,
+    UiCommand::BackUp,
+    UiCommand::Graphs,
+    UiCommand::NextSpan,
+    UiCommand::PreviousMark,
+    UiCommand::NextMark,
+    UiCommand::Variables,
+];
+
 #[derive(Debug, Clone)]
 struct KeyBinding {
     keys: Vec<Chord>,
     entry: &'static CommandEntry,
+    /// False if the operator has chosen other keys than the built-in ones.
+    is_default: bool,
+}
+
+impl KeyBinding {
+    fn yields_to(&self, key: Chord) -> bool {
+        self.is_default && YIELDING.contains(&self.entry.cmd) && self.keys == [key]
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -55,7 +74,12 @@ impl Keymap {
             for text in texts {
                 match parse_sequence(&text) {
                     Some(keys) => {
-                        let binding = KeyBinding { keys, entry };
+                        let binding =
+                            KeyBinding { keys, entry, is_default: entry.keys.contains(&text.as_str()) };
+                        if bindings.iter().any(|other| !other.is_default && binding.yields_to(other.keys[0]))
+                        {
+                            continue;
+                        }
                         // An operator who binds enter to `open` prefers that to the menu of actions.
                         let opens = |other: &KeyBinding| {
                             other.entry.cmd == UiCommand::OpenDetail && other.keys == binding.keys
@@ -74,6 +98,13 @@ impl Keymap {
             }
         }
         (Keymap { bindings }, problems)
+    }
+
+    /// Frees a key for one of the operator's own commands, if all commands that have it give way.
+    pub fn yield_key(&mut self, key: Chord) {
+        if self.bindings.iter().all(|b| b.keys[0] != key || b.yields_to(key)) {
+            self.bindings.retain(|b| !b.yields_to(key));
+        }
     }
 
     pub fn match_keys(&self, keys: &[Chord], context: u16) -> KeyMatch {
@@ -184,6 +215,17 @@ mod tests {
         assert_eq!(map.match_keys(&keys("K"), NODE), KeyMatch::NoMatch, "a real cluster has no such menu");
         assert_eq!(map.match_keys(&keys("D"), LOG), KeyMatch::NoMatch);
         assert_eq!(map.next_keys(&keys("K"), demo).len(), 6);
+    }
+
+    #[test]
+    fn the_keys_of_backups_and_variables_give_way_to_those_of_the_operator() {
+        let (mut map, problems) = Keymap::new(&[("drain".to_owned(), vec!["b d".to_owned()])]);
+        assert_eq!(problems, Vec::<String>::new());
+        assert_eq!(map.name_key(UiCommand::Backups), ":backups");
+        for (text, owner) in [("ctrl-e", None), ("e", Some("edit"))] {
+            map.yield_key(keys(text)[0]);
+            assert_eq!(map.find_owner(keys(text)[0]), owner);
+        }
     }
 
     #[test]

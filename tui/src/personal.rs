@@ -43,7 +43,11 @@ impl App {
         let mut problems;
         (self.keymap, problems) = Keymap::new(&self.settings.preferences.key_overrides);
         for command in self.settings.preferences.commands.iter().filter(|command| !command.key.is_empty()) {
-            match Chord::parse(&command.key).map(|key| self.keymap.find_owner(key)) {
+            let key = Chord::parse(&command.key);
+            if let Some(key) = key {
+                self.keymap.yield_key(key);
+            }
+            match key.map(|key| self.keymap.find_owner(key)) {
                 None => problems
                     .push(format!("{:?} of {} is not a key such as D or ctrl-x", command.key, command.name)),
                 Some(Some(owner)) => problems.push(format!(
