@@ -2,12 +2,28 @@
 
 use quorate_formats::old_plans;
 use quorate_formats::sentences::list_words;
-use quorate_model::ids::{NodeId, Revision};
+use quorate_model::ids::{NodeId, Revision, ServiceName};
 use quorate_model::units::Millis;
 use quorate_proto::{Foreseen, Loss, PlanMeaning, PlanResponse, PlanStep};
 use quorate_state::plan_report::StepKind;
 use quorate_tui::{DisplacedSlot, FenceForecast, ForecastLine, PlanPreview, PreviewLine};
 use quorate_view::Severity;
+
+use crate::change_words::{change_lines, word_changes};
+
+/// Like [`plan_to_preview`]. For the rollback of a project, the changed fields follow the warnings.
+pub(super) fn plan_to_preview_with_changes(plan: PlanResponse, rolled_back: Option<&str>) -> PlanPreview {
+    let changes = rolled_back.map(|name| {
+        let project = ServiceName::find_stack_in(name).unwrap_or(name);
+        change_lines(&word_changes(project, &plan.changes))
+    });
+    let mut preview = plan_to_preview(plan);
+    let warnings = preview.lines.iter().take_while(|line| line.level >= Severity::Warning).count();
+    let steps = preview.lines.split_off(warnings);
+    let changes = changes.into_iter().flatten().map(|text| PreviewLine { level: Severity::Notice, text });
+    preview.lines.extend(changes.chain(steps));
+    preview
+}
 
 /// Converts a plan for the editor and the dialogs: warnings first, then actions. A move is one line instead of three.
 pub(super) fn plan_to_preview(mut plan: PlanResponse) -> PlanPreview {

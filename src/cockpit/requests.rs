@@ -25,7 +25,7 @@ use tonic::{Code, Response, Status};
 
 use crate::incidents::collect_incidents;
 use crate::node_channel::NodeChannel;
-use crate::plan_preview::{plan_to_fence_forecast, plan_to_preview};
+use crate::plan_preview::{plan_to_fence_forecast, plan_to_preview, plan_to_preview_with_changes};
 use crate::releases::fetch_releases;
 use crate::view_stream::{AttachedNode, MAX_VIEW_BYTES};
 use crate::{DemoRequest, command_calls, command_line, desktop, log_pages, log_stream, places, programs};
@@ -102,13 +102,20 @@ impl RequestSender {
             CockpitRequest::PreviewCommands { id, commands } => {
                 tokio::spawn(async move {
                     let request = command_calls::plan_request(&commands);
+                    // The dialog of a single service names a version, and lists the changes itself.
+                    let project = match &commands[..] {
+                        [Command::RollBack { service, to: None }] => Some(service.as_str()),
+                        _ => None,
+                    };
                     let plan = ask_node(&attached, ANSWER_TIMEOUT, |channel| async move {
                         ServiceServiceClient::new(channel).plan_changes(request).await
                     })
                     .await;
                     feed.send(Msg::PlanPreview {
                         id,
-                        outcome: plan.map(plan_to_preview).map_err(|error| error.to_string()),
+                        outcome: plan
+                            .map(|plan| plan_to_preview_with_changes(plan, project))
+                            .map_err(|error| error.to_string()),
                     });
                 });
             }
@@ -154,10 +161,12 @@ impl RequestSender {
             }
             CockpitRequest::PreviewProgram { id, words } => {
                 tokio::spawn(async move {
+                    let project = words.get(1).filter(|_| words[0] == "rollback").cloned();
                     let plan = command_line::fetch_plan(&attached, words)
                         .await
                         .map_err(|error| format!("{error:#}"));
-                    feed.send(Msg::PlanPreview { id, outcome: plan.map(plan_to_preview) });
+                    let outcome = plan.map(|plan| plan_to_preview_with_changes(plan, project.as_deref()));
+                    feed.send(Msg::PlanPreview { id, outcome });
                 });
             }
             CockpitRequest::LendTerminal(program) => {
