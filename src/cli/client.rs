@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::FutureExt;
+use quorate_cockpit::command_line::with_cockpit;
 use quorate_cockpit::contexts::remember_nodes;
 use quorate_host::system;
 use quorate_model::ids::NodeId;
@@ -123,7 +124,7 @@ impl ApiClient {
                 settled: 0,
             }),
             operator: self.operator.clone(),
-            from: format!("cli@{}", system::name()),
+            from: format!("{}@{}", with_cockpit(|_| "cockpit").unwrap_or("cli"), system::name()),
             expected_revision: 0,
             expected_plan: self.expected_plan.clone(),
         }

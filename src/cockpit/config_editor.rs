@@ -1,10 +1,8 @@
 //! Opens a configuration in the operator's editor, and keeps the result in memory, where `config put` reads it.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -16,33 +14,13 @@ use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_tui::ConfigEdit;
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use crate::programs::run_editor;
+use crate::programs::{EditorFolder, run_editor};
 use crate::view_stream::AttachedNode;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The result of the last edit that changed something.
 static DRAFT: Mutex<Option<File>> = Mutex::new(None);
-
-/// A private folder, which also takes the editor's swap and backup files with it.
-struct EditorFolder(PathBuf);
-
-impl EditorFolder {
-    /// Prefers a file system in memory, so that a secret stays off the disk.
-    fn create() -> anyhow::Result<Self> {
-        let name = format!("quorate-{:016x}", rand::random::<u64>());
-        let create = |path: PathBuf| DirBuilder::new().mode(0o700).create(&path).map(|()| Self(path));
-        create(PathBuf::from("/dev/shm").join(&name))
-            .or_else(|_| create(std::env::temp_dir().join(&name)))
-            .context("cannot create a folder for the editor")
-    }
-}
-
-impl Drop for EditorFolder {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
-    }
-}
 
 fn find_draft() -> Option<String> {
     let draft = DRAFT.lock().unwrap_or_else(PoisonError::into_inner);

@@ -73,11 +73,11 @@ fn note_if_cut(text: String) -> String {
 }
 
 /// A private folder for a text that may hold secrets. It is removed with the editor's backups and swap files.
-struct EditedFolder(PathBuf);
+pub(super) struct EditorFolder(pub(super) PathBuf);
 
-impl EditedFolder {
+impl EditorFolder {
     /// Prefers memory, so that a crash leaves nothing on a disk.
-    fn create() -> anyhow::Result<Self> {
+    pub(super) fn create() -> anyhow::Result<Self> {
         let name = format!("quorate-edit-{:016x}", rand::random::<u64>());
         let paths = [PathBuf::from("/dev/shm"), std::env::temp_dir()].map(|parent| parent.join(&name));
         let created = paths.into_iter().find(|path| fs::DirBuilder::new().mode(0o700).create(path).is_ok());
@@ -85,7 +85,7 @@ impl EditedFolder {
     }
 }
 
-impl Drop for EditedFolder {
+impl Drop for EditorFolder {
     fn drop(&mut self) {
         drop(fs::remove_dir_all(&self.0));
     }
@@ -102,7 +102,7 @@ pub(super) async fn run_on_terminal(
         }
         Program::ConfigEditor(edit) => crate::config_editor::edit_config(attached, &edit).await,
         Program::Editor(text) => {
-            let folder = EditedFolder::create()?;
+            let folder = EditorFolder::create()?;
             let path = folder.0.join("quorate.yaml");
             let mut file = File::options()
                 .write(true)
