@@ -29,9 +29,6 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 /// The response header that names the agent which forwarded the call to the leader.
 pub const AGENT_HEADER: &str = "quorate-agent";
 
-/// With a project's name, this names the secret that holds the files of its releases. Only admins read and write it.
-pub const SOURCE_PREFIX: &str = "quorate.source.";
-
 /// The request header in which a command line or cockpit names the feature level of its release.
 pub const CLIENT_LEVEL_HEADER: &str = "quorate-client-level";
 

@@ -15,6 +15,7 @@ use quorate_state::event::{Event, EventAudience, EventRecord, Severity};
 use quorate_state::{FencePhase, Operation, OperationKind, OperationResult, PASS_RUNNING, State};
 
 use crate::model::ChangeView;
+use crate::project_sources::is_about_source;
 use crate::rollouts::find_restored_version;
 use crate::wording::{MAX_NAMED, format_count, join_some, join_with_and, operator_name};
 
@@ -174,7 +175,7 @@ fn is_machine_step(record: &EventRecord) -> bool {
         | Event::OperationAdvanced { .. }
         | Event::OperationEnded { .. }
         | Event::LevelRaised(_) => true,
-        _ => false,
+        _ => is_about_source(&record.event),
     }
 }
 

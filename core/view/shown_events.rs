@@ -8,11 +8,13 @@ use quorate_state::event::{Event, EventAudience, EventRecord, reword_step};
 
 use crate::context::ViewInput;
 use crate::model::{EventView, NoteView};
+use crate::project_sources::is_about_source;
 
 /// Builds the rows of events. Events never change once added, so the previous view's rows are reused.
 pub(super) fn event_views(input: &ViewInput<'_>) -> Vec<Arc<EventView>> {
     // `NodeUpdated` does not record what changed, so it tells an operator nothing.
-    let all = || input.state.events.iter().filter(|record| !matches!(record.event, Event::NodeUpdated(_)));
+    let is_shown = |event: &Event| !matches!(event, Event::NodeUpdated(_)) && !is_about_source(event);
+    let all = || input.state.events.iter().filter(|record| is_shown(&record.event));
     let cluster = &input.state.cluster;
     // A recovery reuses revisions, so the rows from before it may describe other events.
     let Some(old) =

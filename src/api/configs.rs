@@ -17,10 +17,11 @@ use quorate_proto::error::ApiError;
 use quorate_proto::{
     CallResult, ConfigDiff, ConfigName, ConfigValue, ConfigVersion, ConfigVersions, DeleteConfigRequest,
     DeployedService, DiffConfigRequest, FieldChange, GetConfigRequest, PlanResponse, PutConfigRequest,
-    RollBackConfigRequest, SOURCE_PREFIX, WriteOptions,
+    RollBackConfigRequest, WriteOptions,
 };
 use quorate_state::command::{Actor, AssetChange, Command, Proposal};
-use quorate_state::{Reply, State};
+use quorate_state::{Reply, State, limits};
+use quorate_view::SOURCE_PREFIX;
 use tonic::{Request, Response};
 
 use super::artifacts::{load_state_for_assets, rejected_error};
@@ -101,6 +102,18 @@ fn check_receivers(request: &PutConfigRequest) -> Result<(), ApiError> {
     ClusterReceivers::parse(&request.value, |address| url::Url::parse(address).is_ok())
         .map(drop)
         .map_err(|error| ApiError::rejected(error.to_string(), error.remedy))
+}
+
+/// The files of releases must not take the room that a deploy needs for its configurations.
+fn check_room_for_source(state: &State, name: &AssetName) -> Result<(), ApiError> {
+    let sizes = state.configs.values().map(|version| version.content.bytes.len());
+    if name.as_str().starts_with(SOURCE_PREFIX) && sizes.sum::<usize>() > limits::ASSET_BYTES / 2 {
+        return Err(ApiError::rejected(
+            "more than half of the room for configurations is used",
+            "delete those that are not needed",
+        ));
+    }
+    Ok(())
 }
 
 /// A new version to store, and the State that it was prepared from.
@@ -294,6 +307,7 @@ impl ConfigsApi {
             )));
         }
         let before = load_state_for_assets(&*self.0).await?;
+        check_room_for_source(&before, &name)?;
         let syntax = if before.is_receivers_name(&name) {
             check_receivers(request)?;
             EnvSyntax::Receivers
@@ -379,6 +393,7 @@ impl ConfigService for ConfigsApi {
         }
         let items = super::artifacts::select_versions(&state.configs, "configuration", &wanted_name)?
             .into_iter()
+            .filter(|(name, ..)| !wanted_name.is_empty() || !name.as_str().starts_with(SOURCE_PREFIX))
             .map(|(name, version, it)| {
                 let secret = it.content.sealed_by.is_some();
                 let used_by = users

@@ -8,6 +8,7 @@ use quorate_model::spec::ServiceSpec;
 use quorate_proto::error::ApiError;
 use quorate_state::command::{AssetChange, Command};
 use quorate_state::{OperatorDenial, State};
+use quorate_view::SOURCE_PREFIX;
 
 use crate::ports::NodeApi;
 use crate::read;
@@ -42,13 +43,15 @@ pub(super) async fn check_commands(node_api: &dyn NodeApi, commands: &[Command])
     })
 }
 
-/// The nodes themselves use these secrets, although no spec names them.
+/// Quorate itself uses these secrets, although no spec names them.
 fn check_reserved_secrets(state: &State, command: &Command) -> Result<(), OperatorDenial> {
     let check_name = |name: &AssetName| {
         let content = if name.as_str() == LOGINS_SECRET {
             "the logins with which the nodes pull all images"
         } else if state.is_receivers_name(name) {
             "the addresses that the nodes notify"
+        } else if name.as_str().starts_with(SOURCE_PREFIX) {
+            "the files and variables of a project"
         } else {
             return Ok(());
         };
@@ -92,10 +95,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_admin_changes_the_registry_logins_and_the_receivers() {
+    fn only_an_admin_changes_the_reserved_secrets() {
         let delete = |name: &str| Command::ChangeAsset(name.parse().unwrap(), AssetChange::DeleteConfig);
         assert!(check_reserved_secrets(&State::empty(), &delete(LOGINS_SECRET)).is_err());
         assert!(check_reserved_secrets(&State::empty(), &delete("site")).is_ok());
         assert!(check_reserved_secrets(&State::empty(), &delete("notify")).is_err());
+        assert!(check_reserved_secrets(&State::empty(), &delete("quorate.source.shop")).is_err());
     }
 }

@@ -9,11 +9,12 @@ use quorate_model::ids::{GroupName, ServiceName};
 use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::service_service_client::ServiceServiceClient;
-use quorate_proto::{ConfigValue, GetConfigRequest, ListReleasesRequest, SOURCE_PREFIX};
+use quorate_proto::{ConfigValue, GetConfigRequest, ListReleasesRequest};
 use quorate_tui::{
     DeployInput, DeployNews, DeployOrder, DeployPreview, DeployReceipt, DeployRequest, Feed, Msg,
     ReleasedFile,
 };
+use quorate_view::SOURCE_PREFIX;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 

@@ -507,6 +507,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     work.spawn(network::names::keep_names(context.clone()));
     work.spawn(network::port_closing::keep_ports_closed(context.clone()));
     work.spawn(assets::keep_copies(context.clone()));
+    work.spawn(assets::delete_orphaned_sources(context.clone()));
     work.spawn(assets::tend_instances(context.clone()));
     work.spawn(reach::unit_watch::watch_host_units(context.clone()));
     work.spawn(network::address_watch::watch_addresses(context.clone()));

@@ -89,4 +89,16 @@ fn wording_a_pasted_project_gets_its_volume_and_its_variables_and_is_edited_with
     screen.shows(&format!("DEPLOY {name}"));
     screen.confirm();
     await_log("compose\nfirst\nsecond\n");
+
+    let source = format!("quorate.source.{name}");
+    assert!(cluster.json(0, &["configs", &source]).is_ok());
+    for list in ["configs", "events"] {
+        let listed = cluster.json(0, &[list]).unwrap().to_string();
+        assert!(!listed.contains(&source), "{listed}");
+    }
+    cluster.done(0, &["delete", &name, "--wait"]);
+    await_some("the stored files are deleted", || match cluster.json(0, &["configs", &source]) {
+        Ok(versions) => Err(versions.to_string()),
+        Err(_) => Ok(()),
+    });
 }

@@ -14,8 +14,8 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::spec::ServiceSpec;
 use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
-use quorate_proto::{PutConfigRequest, SOURCE_PREFIX, WriteOptions};
-use quorate_view::ClusterView;
+use quorate_proto::{PutConfigRequest, WriteOptions};
+use quorate_view::{ClusterView, SOURCE_PREFIX};
 
 use super::host::{find_compose_file, make_absolute};
 use super::source_host::SourceHost;
@@ -23,7 +23,7 @@ use super::{ForeignFiles, GivenFiles, TranslationArgs, print_notes, refusal_erro
 use crate::client::{ApiClient, write_call};
 use crate::releases::fetch::fetch_releases;
 
-const STORE_TIMEOUT: Duration = Duration::from_secs(15);
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const DEPLOY_THE_FOLDER: &str = "make this change in the project's folder, and deploy that";
 
 fn list_compose_files(source: &ProjectSource) -> Vec<InputFile> {
@@ -167,7 +167,10 @@ impl ForeignFiles {
                 _ => return,
             }
         };
-        warn(format!("this release cannot be edited in the cockpit: {why}"));
+        // Somebody who never edits in the cockpit would read this after every deploy.
+        if with_cockpit(|_| ()).is_some() {
+            warn(format!("this release cannot be edited in the cockpit: {why}"));
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use quorate_import::{DeployRestriction, Imported};
 use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::ApiError;
 use quorate_proto::{ConfigName, PutConfigRequest};
-use quorate_view::ClusterView;
+use quorate_view::{ClusterView, SOURCE_PREFIX};
 
 use super::archive::ProjectArchive;
 use super::builder::ImageBuilder;
@@ -68,6 +68,9 @@ impl ProjectKey {
             view.list_specs().filter(|spec| facts.includes(spec)).map(|spec| spec.name.to_string()),
         );
         let configs = write_call!(client, ConfigServiceClient::list_configs, ConfigName::default())?.items;
+        // The list leaves out the stored files of projects.
+        let reserved = imported.configs.iter().filter(|file| file.name.starts_with(SOURCE_PREFIX));
+        facts.foreign_configs.extend(reserved.map(|file| file.name.clone()));
         for stored in configs {
             let Some(file) = imported.configs.iter().find(|file| file.name == stored.name) else { continue };
             // A failed release leaves files that nothing uses, and the next one has to store them again.

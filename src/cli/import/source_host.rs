@@ -64,13 +64,26 @@ impl<'a> SourceHost<'a> {
             }
         }
         let texts = source.texts.values().flatten().flatten();
-        let words = BTreeSet::from_iter(
+        let mentions = Vec::from_iter(
             texts.flat_map(|file| file.text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')),
         );
+        let words = BTreeSet::from_iter(mentions.iter().copied());
         let mut variables = options.variables.clone();
         variables.retain(|name, _| {
             words.contains(name.as_str()) || name == "HOME" || name == "PWD" || name.starts_with("COMPOSE_")
         });
+        for (name, value) in &mut variables {
+            let is_only_for_builds = secrets.iter().any(|secret| secret.as_slice() == value.as_bytes())
+                && mentions.iter().filter(|word| **word == name.as_str()).count() == 1
+                && !imported.text.contains(value.as_str())
+                && !imported
+                    .configs
+                    .iter()
+                    .any(|config| String::from_utf8_lossy(&config.bytes).contains(value.as_str()));
+            if is_only_for_builds {
+                "-".clone_into(value);
+            }
+        }
         source.options = RecordedOptions {
             is_folder: options.is_folder,
             is_archive: options.is_archive,

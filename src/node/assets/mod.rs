@@ -6,6 +6,7 @@ mod export;
 mod file_follower;
 mod front;
 mod instances;
+mod orphaned_sources;
 mod rendered;
 mod template_values;
 mod transfer;
@@ -19,6 +20,7 @@ pub(super) use self::front::read_demo_visitors;
 pub(super) use self::instances::{
     load_stored_config, prepare_start, remove_files, stage_artifact, tend_instances,
 };
+pub(super) use self::orphaned_sources::delete_orphaned_sources;
 pub(super) use self::transfer::answer_peer;
 use super::context::NodeContext;
 
