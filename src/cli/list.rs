@@ -12,11 +12,6 @@ use crate::fetch::{FetchedView, fetch_selection, watch_view};
 use crate::output_format::{OutputFormat, print, print_json};
 
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  quorate nodes
-  quorate instances -o json | jq '.items[] | select(.state != \"running\")'
-  quorate services --watch -o json     print one JSON object per change
-  quorate status --local               show this node's local view; works without a quorum")]
 pub struct ListArgs {
     /// Show only rows that contain this text
     pub(super) filter: Option<String>,

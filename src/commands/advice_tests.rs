@@ -9,6 +9,7 @@ use quorate_model::ids::{NodeId, ServiceName};
 use quorate_status::{Remedy, RemedySubject};
 
 use super::Cli;
+use super::help_examples::{HELP_EXAMPLES, build_command_with_examples};
 
 /// The values to try for a placeholder such as `{node}` or `FILE`. One of them fits each argument.
 const VALUES: [&str; 6] = ["n1", "1", "1h", "127.0.0.1:7000", "viewer", "1f0c77ab"];
@@ -156,6 +157,44 @@ fn every_advised_command_line_parses() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(checked > 300, "only {checked} command lines were found");
+}
+
+/// Lists the visible commands below `parent` whose help has no valid example of that same command.
+fn list_commands_without_example(
+    cli: &mut clap::Command,
+    parent: &clap::Command,
+    path: &[String],
+) -> Vec<String> {
+    let mut lacking = Vec::new();
+    for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
+        let mut path = path.to_vec();
+        path.push(command.get_name().to_owned());
+        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let mut examples = help.split(" quorate ").skip(1).map(split_command);
+        if !examples.any(|words| words.starts_with(&path) && parse(cli, &words).is_ok()) {
+            lacking.push(path.join(" "));
+        }
+        lacking.extend(list_commands_without_example(cli, command, &path));
+    }
+    lacking
+}
+
+#[test]
+fn the_help_of_every_visible_command_has_an_example_of_that_command() {
+    let mut cli = Cli::command();
+    let lacking = list_commands_without_example(&mut cli, &build_command_with_examples(), &[]);
+    assert!(lacking.is_empty(), "add examples to help_examples.rs for: {lacking:?}");
+    let without_table = list_commands_without_example(&mut cli, &Cli::command(), &[]);
+    assert!(without_table.iter().any(|name| name == "gossip key list"), "{without_table:?}");
+}
+
+#[test]
+fn every_example_of_the_table_parses_in_full() {
+    let mut cli = Cli::command();
+    for (line, _) in HELP_EXAMPLES {
+        let words = split_command(line.strip_prefix("quorate ").unwrap());
+        assert_eq!(parse(&mut cli, &words).map_err(|error| error.to_string()), Ok(()), "{line}");
+    }
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! The layout of the help: the main commands for `-h`, all commands by task for `--help`, and each command's examples
 //! before the global options. Clap itself can only print one flat list, and puts the examples last.
 
-use clap::{Command, CommandFactory, Subcommand};
+use clap::{Command, Subcommand};
 use quorate_cli::{NodeAction, ServiceAction};
 
-use super::Cli;
+use super::help_examples::build_command_with_examples;
 
 /// In [`GROUPS`], these stand for all variants of [`ServiceAction`] and of [`NodeAction`].
 const SERVICE_ACTIONS: &str = "SERVICE_ACTIONS";
@@ -60,7 +60,7 @@ const GLOBAL_OPTIONS_LINE: &str = "-o json, --context, --endpoint and more; --he
 /// Builds the command line with our layout of the help. Use it only to print help: it marks the commands and the global
 /// options as hidden, which would remove them from the manual pages.
 pub(super) fn build_help_command(is_short: bool) -> Command {
-    let cli = Cli::command();
+    let cli = build_command_with_examples();
     let header = *cli.get_styles().get_header();
     let global_options = if is_short {
         format!("{header}Global options:{header:#} {GLOBAL_OPTIONS_LINE}")
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn every_visible_command_is_in_exactly_one_group() {
-        let cli = Cli::command();
+        let cli = build_command_with_examples();
         let mut visible: Vec<&str> =
             cli.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
         let mut grouped = list_grouped_names();
@@ -205,6 +205,13 @@ mod tests {
                 assert_eq!(help.contains("--seen-by <NODE>"), request == "--help", "{help}");
             }
         }
+    }
+
+    #[test]
+    fn a_subcommand_shows_only_its_own_examples() {
+        let help = print_help(&["quorate", "job", "pause", "--help"]);
+        assert!(help.contains("Examples:\n  quorate job pause backup\n"), "{help}");
+        assert!(!help.contains("quorate job run"), "{help}");
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod given_options;
 mod gossip;
 mod grouped_help;
 mod habits;
+mod help_examples;
 mod host_lacks;
 mod host_names;
 mod init;
@@ -314,7 +315,8 @@ fn run_local_command(
             return print_bytes(&script).map(|()| 0);
         }
         LocalCommand::ManPages { folder } => {
-            clap_mangen::generate_to(Cli::command(), folder).map(|()| 0).map_err(Into::into)
+            let cli = help_examples::build_command_with_examples();
+            clap_mangen::generate_to(cli, folder).map(|()| 0).map_err(Into::into)
         }
     };
     done.map_err(|error| ApiError::from_error(&error))
