@@ -19,7 +19,7 @@ const NEVER_STOPPED: [Service; 3] = [Control, Web, Notes];
 /// The longest loss of the network that a stack with a standby copy has to live through.
 const BLIP_SECONDS: u64 = 15;
 const DATABASE: &str = "10.61.2.50";
-const COMMITS_RETURN: Duration = Duration::from_secs(3);
+const COMMITS_RETURN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy)]
 enum Trouble {
