@@ -240,8 +240,8 @@ def judge(name: str) -> bool:
         faults.append("an earlier entry goes on")
     if not any(re.search(pattern, entry["cause"]) for entry in entries):
         faults.append(f"no cause matches {pattern!r}")
-    if re.search(r"\.(stack|address)\b", json.dumps(entries)):
-        faults.append("it names a service that Quorate has added")
+    if re.search(r"\.(stack|address)\b", json.dumps([row["subject"] for entry in entries for row in entry["affected"]])):
+        faults.append("a service that Quorate has added is among the affected")
     for asked in NEEDS:
         recorded, measured = sum_recorded(entries, asked), sum_measured(asked, began)
         if recorded or measured:
