@@ -11,10 +11,15 @@ from turn import Turn
 SERVICES = {"web": "web", "shop": "shop-web", "notes": "notes"}
 LONG_OUTAGE = 45
 TIME_TO_RESOLVE = 90
+# Each service's seconds of downtime before the accounts were opened: as its visitors had it, and as it is recorded.
+earlier_downtime = dict.fromkeys(SERVICES.values(), (0.0, 0.0))
 
 
 def check_messages(turn: Turn) -> Iterator[str]:
     """Waits for the end of the step's incident first, so that each message belongs to one step."""
+    # The receiver is set at the end of the upgrade.
+    if turn.began_on_old_release:
+        return
     outages = {service: turn.witness.list_outages(name, turn.began) for name, service in SERVICES.items()}
     lengths = {service: [round(end - start) for start, end in spans] for service, spans in outages.items()}
     long_outages = {service: sum(length > LONG_OUTAGE for length in found) for service, found in lengths.items()}
@@ -45,11 +50,18 @@ def compare_downtime(turn: Turn) -> dict[str, tuple[float, float]]:
     outages = {service: turn.witness.list_outages(name, 0) for name, service in SERVICES.items()}
     (SHARED / "downtime.json").write_text(json.dumps({"visitors": outages, "record": record}))
     totals = {
-        service: (sum(end - start for start, end in spans), record["availability"][service]["down_ms"] / 1000)
-        for service, spans in outages.items()
+        service: (
+            sum(end - start for start, end in outages[service]) - had,
+            record["availability"][service]["down_ms"] / 1000 - recorded,
+        )
+        for service, (had, recorded) in earlier_downtime.items()
     }
     say("  down so far: " + ", ".join(f"{name} {had:.0f} s ({told:.0f} s recorded)" for name, (had, told) in totals.items()))
     return totals
+
+
+def open_accounts(turn: Turn) -> None:
+    earlier_downtime.update(compare_downtime(turn))
 
 
 def close_accounts(turn: Turn) -> None:

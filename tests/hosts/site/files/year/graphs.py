@@ -16,16 +16,29 @@ from witness import failed_requests, sent_requests
 TOLERANCE = 0.02
 # A count passes from a front to its node, and from there to the other nodes, in steps of five seconds.
 TIME_TO_ARRIVE = 25
+# What each host's graphs had of each figure when the visitors began to count.
+earlier_figures: dict[tuple[int, str], int] = {}
 
 
 def list_figures(host: int) -> list[tuple[str, int, int]]:
     """Returns each figure's name, the visitors' count, and the count in this host's graphs."""
     graphs = json.loads(site("on", host, "quorate", "-o", "json", "history", "graphs", *SERVICES.values(), seconds=30))
-    return [
-        (f"{figure} of {name}", own.count(name), sum(point[figure] for point in graphs["subjects"][service] if point))
-        for name, service in SERVICES.items()
-        for figure, own in (("requests", sent_requests), ("errors", failed_requests))
-    ]
+    figures = []
+    for name, service in SERVICES.items():
+        for figure, own in (("requests", sent_requests), ("errors", failed_requests)):
+            what = f"{figure} of {name}"
+            graphed = sum(point[figure] for point in graphs["subjects"][service] if point)
+            figures.append((what, own.count(name), graphed - earlier_figures.get((host, what), 0)))
+    return figures
+
+
+def begin_counts(turn: Turn) -> None:
+    turn.has_paused_visitors = True
+    with turn.witness.pause_writes():
+        time.sleep(TIME_TO_ARRIVE)
+        earlier_figures.update({(host, what): graphed for host in HOSTS for what, _, graphed in list_figures(host)})
+        sent_requests.clear()
+        failed_requests.clear()
 
 
 def is_close(counted: int, graphed: int) -> bool:

@@ -18,17 +18,20 @@ from checks import CHECKS
 from ending import ENDING
 from hosts import HOSTS, Failure, say, type_on
 from morning import MORNING, add_disk
-from owner import Owner
+from owner import OLD_PACKAGES, Owner
 from project import APPLICATIONS
 from steps import DECK
 from turn import Turn
+from upgrade import OLD_STEPS, upgrade
 from witness import Witness
+
+STEPS = DECK | MORNING | ({"upgrade": upgrade} if OLD_PACKAGES else {})
 
 
 def draw_steps(seed, count):
     """Deals from a shuffled deck, so that every step comes once before any comes again."""
     draw = random.Random(seed)
-    names = []
+    names = [*draw.sample(OLD_STEPS, min(count // 3, len(OLD_STEPS))), "upgrade"] if OLD_PACKAGES else []
     while len(names) < count:
         names += draw.sample(sorted(DECK), len(DECK))
     return names[:count]
@@ -83,11 +86,11 @@ def live(seed, drawn, owner):
         say(f"step {number}: {name}")
         turn = Turn(number, random.Random(f"{seed}/{number}"), owner, witness)
         turns.append(turn)
-        if not attempt(turn, (DECK | MORNING | ENDING)[name]) and name in ENDING:
+        if not attempt(turn, (STEPS | ENDING)[name]) and name in (*ENDING, "upgrade"):
             break
         is_usable = attempt(turn, Turn.settle)
         attempt(turn, judge)
-        if name not in ENDING:
+        if name not in ENDING and not owner.is_on_old_release:
             attempt(turn, compare_downtime)
         say(describe_cost(turn))
         if not is_usable:
@@ -98,7 +101,8 @@ def live(seed, drawn, owner):
     if finds:
         for turn, name in zip(turns, names, strict=False):
             print(f"{turn.number:3} {name}", *turn.finds, sep="\n      WRONG ")
-        print(f"Repeat it with: tests/long.sh site year {seed} {','.join(drawn[: len(turns)]) or 0}")
+        form = "upgrade" if OLD_PACKAGES else "year"
+        print(f"Repeat it with: tests/long.sh site {form} {seed} {','.join(drawn[: len(turns)]) or 0}")
     return not finds
 
 
@@ -111,8 +115,10 @@ def give_up(failure):
 def main():
     seed = int(sys.argv[1])
     names = draw_steps(seed, int(sys.argv[2])) if sys.argv[2].isdigit() else sys.argv[2].split(",")
-    if unknown := set(names) - set(DECK | MORNING):
-        sys.exit(f"There is no step {', '.join(sorted(unknown))}. The steps are: {', '.join(DECK | MORNING)}")
+    if unknown := set(names) - set(STEPS):
+        sys.exit(f"There is no step {', '.join(sorted(unknown))}. The steps are: {', '.join(STEPS)}")
+    if OLD_PACKAGES and "upgrade" not in names:
+        names.append("upgrade")
     if "growing_disk" in names:
         if {"revert_host", "replace_host"} & set(names):
             sys.exit("growing_disk needs a disk that revert_host and replace_host do not handle.")

@@ -16,6 +16,9 @@ PSQL = "PGPASSWORD=site PGCONNECT_TIMEOUT=5 psql -h db.quorate.internal -U postg
 REDIS = "REDISCLI_AUTH=site timeout 10 redis-cli -e -h redis.quorate.internal"
 ADD_PHOTO = """mkdir -p /data/$0/empty; cd /data/$0; head -c 300000 /dev/urandom >"a photo"; ln -s "a photo" cover
 chown 33:33 "a photo"; chmod 640 "a photo"; echo $0 >>/data/index; echo $0 >/thumbnails/$0"""
+FRONT_RECIPE = "caddy --acme-ca https://10.61.1.4:14000/dir"
+# The folder with the package of the last release, if the site begins on that.
+OLD_PACKAGES = os.environ.get("QUORATE_OLD_PACKAGES")
 # The services that own a state folder with a standby copy.
 DATA_OF = {"shop": "shop.stack", "notes": "notes", "issuer": "front-issuer"}
 
@@ -23,6 +26,7 @@ DATA_OF = {"shop": "shop.stack", "notes": "notes", "issuer": "front-issuer"}
 class Owner:
     def __init__(self, has_tunnel):
         self.has_tunnel = has_tunnel
+        self.is_on_old_release = bool(OLD_PACKAGES)
         self.project = Project()
         self.off = set()
         self.cut_off = set()
@@ -90,6 +94,9 @@ class Owner:
     def deploy_album(self) -> None:
         make_image(ALBUM_HOST, "album", 0)
         type_on(ALBUM_HOST, f"mkdir -p {ALBUM}/data; echo '{json.dumps(ALBUM_FILE)}' >{ALBUM}/compose.yaml")
+        self.deploy_album_file()
+
+    def deploy_album_file(self) -> None:
         type_on(ALBUM_HOST, f"cd {ALBUM}; quorate deploy -f compose.yaml {WAIT}")
 
     def restore_album(self) -> None:
@@ -107,8 +114,13 @@ class Owner:
     def deploy(self, application, options=""):
         self.quorate(f"deploy -f {self.project.save(application)} {options} {WAIT}")
 
+    def deploy_recipe(self, recipe: str) -> None:
+        self.quorate(f"recipe {recipe} | quorate deploy -f - {WAIT}")
+
     def install(self, host):
         type_on(host, "./prepare-host.sh; command -v quorate || dpkg -i quorate_*.deb")
+        if self.is_on_old_release:
+            type_on(host, "dpkg -i old/quorate_*.deb")
         if (SHARED / "redis").exists():
             type_on(host, "dpkg -i redis/*.deb; systemctl disable --now redis-server")
         type_on(host, "ufw allow 22,80,443/tcp")
@@ -135,22 +147,30 @@ class Owner:
             self.join(host)
         await_true("all nodes vote", self.check_nodes)
 
+    def set_receiver(self) -> None:
+        receiver.listen()
+        self.quorate(f"config put notify --secret -f - <<<'{receiver.SECRET}'")
+        self.quorate("alerts --test")
+
+    def set_repository(self) -> None:
+        self.quorate(f"settings set backup.repository={BACKUPS}")
+
     def set_up(self):
         (SHARED / "backups").mkdir()
         (SHARED / "backup.env").write_text("RESTIC_PASSWORD=site\n")
         shutil.copytree(os.environ["QUORATE_REDIS_PACKAGES"], SHARED / "redis")
+        if OLD_PACKAGES:
+            shutil.copytree(OLD_PACKAGES, SHARED / "old")
         publish_names()
         self.form_cluster()
-        receiver.listen()
-        self.quorate(f"config put notify --secret -f - <<<'{receiver.SECRET}'")
-        self.quorate("alerts --test")
         self.quorate("config put db-password --secret -f - <<<site")
         self.quorate("config put redis-password --secret -f - <<<site")
         self.quorate("config put backup --secret -f backup.env")
-        self.quorate(f"settings set backup.repository={BACKUPS}")
+        if not self.is_on_old_release:
+            self.set_receiver()
+            self.set_repository()
         self.build_image()
-        recipes = ["postgres", "redis", "caddy --acme-ca https://10.61.1.4:14000/dir"]
-        do_together(self.quorate, [f"recipe {recipe} | quorate deploy -f - {WAIT}" for recipe in recipes])
+        do_together(self.deploy_recipe, ["postgres", "redis", FRONT_RECIPE])
         do_together(self.deploy, APPLICATIONS)
         self.deploy_album()
         self.add_marks()

@@ -14,6 +14,7 @@ class Turn:
         self.owner = owner
         self.witness = witness
         self.began = time.time()
+        self.began_on_old_release = owner.is_on_old_release
         self.processes_before = list_processes()
         self.nodes_before = owner.read_nodes()
         self.left_behind_before = owner.list_data_left_behind()

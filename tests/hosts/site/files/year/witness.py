@@ -17,15 +17,19 @@ from hosts import HOSTS, SHARED, Failure, await_true, note, site
 from project import APPLICATIONS
 
 TRUST = ssl.create_default_context(cafile=SHARED / "root.pem")
-# The command lines of what may never run twice. Only a primary has a writer of the log.
+# The command lines of what may never run twice. Only a primary has a writer of the log. A front of 0.12 is a plain Caddy.
 EXCLUSIVE = {
     "shop": rb"busybox httpd -r shop ",
     "worker": rb"sleep 365d",
     "notes": rb"busybox httpd -r notes ",
-    "issuer": rb"\S* front-process .*QUORATE_SERVICE=front-issuer ",
+    "issuer": rb"\S* front-process .*QUORATE_SERVICE=front-issuer |\S*caddy run .*issuer\.caddy",
     "primary": rb"postgres: .*walwriter",
 }
-REPLICATED = {"web": rb"/usr/bin/python3 app.py", "front": rb"\S* front-process ", "db": rb"\S*bin/postgres "}
+REPLICATED = {
+    "web": rb"/usr/bin/python3 app.py",
+    "front": rb"\S* front-process |\S*caddy run .*https\.caddy",
+    "db": rb"\S*bin/postgres ",
+}
 PROGRAM = re.compile(b"|".join(b"(?P<%b>%b)" % (name.encode(), line) for name, line in (EXCLUSIVE | REPLICATED).items()))
 OWN_GROUP = re.compile(rf"^0::.*/{re.escape(SHARED.parent.name)}-prod-fsn1-app-0(\d)/(.*)", re.MULTILINE)
 
