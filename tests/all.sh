@@ -51,17 +51,10 @@ for part in "${named[@]}"; do
 done
 is_required() { [[ " ${required[*]} " == *" $1 "* ]]; }
 
-locked=()
+# shellcheck source=tests/cargo-settings.sh
+source tests/cargo-settings.sh
 empty_lane=warn
-if [ "${CI:-}" = true ]; then
-  locked=(--locked)
-  empty_lane=fail
-  # Nobody attaches a debugger in CI, and a panic names its line without debug information.
-  export CARGO_PROFILE_LANES_DEBUG=0
-  # CI builds once, so incremental data would be wasted.
-  export CARGO_INCREMENTAL=0
-fi
-export RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/tests/rustc.sh}
+[ "${CI:-}" != true ] || empty_lane=fail
 
 work=$(mktemp -d -t quorate-tests.XXX)
 mounted=
@@ -182,8 +175,6 @@ in_memory() { # COMMAND..
 }
 
 timed tools install_tools
-# Every command uses the same features, because each other set would be compiled again.
-cargo_flags=("${locked[@]}" --workspace --features system-tests)
 if is_required libvirt || has_libvirt; then cargo_flags+=(--features libvirt); fi
 # The earlier releases come later, because they reuse the compiled dependencies.
 mapfile -t host_parts < <(printf '%s\n' "${!TESTS_OF[@]}" | grep -vx released)

@@ -4,6 +4,7 @@
 mod circles;
 mod files;
 mod licences;
+mod long_forms;
 mod paths;
 mod sentences;
 mod walls;

@@ -74,7 +74,7 @@ fn deploy_by_old_release(project: &str) -> Cluster {
 }
 
 #[test]
-#[ignore = "long: tests/long.sh stack-edits"]
+#[ignore = "long: tests/long.sh old-stacks"]
 fn an_old_stack_is_converted_through_a_crash_and_restored_from_old_and_new_backups() {
     let storage = tempfile::tempdir().unwrap();
     let image = make_image(storage.path(), "converted");
@@ -133,7 +133,7 @@ fn an_old_stack_is_converted_through_a_crash_and_restored_from_old_and_new_backu
 }
 
 #[test]
-#[ignore = "long: tests/long.sh stack-edits"]
+#[ignore = "long: tests/long.sh old-stacks"]
 fn an_old_stack_returns_after_it_was_deleted_and_after_its_cluster_was_lost() {
     let storage = tempfile::tempdir().unwrap();
     let image = make_image(storage.path(), "returning");
