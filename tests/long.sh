@@ -52,10 +52,11 @@ read_form() {
   [ -n "${row_of[$form]:-}" ] || usage
 }
 
-need_part() {
+# A subshell, because the functions of the parts set variables.
+need_part() (
   if ! "has_$1" && declare -F "install_$1" >/dev/null; then "install_$1" || true; fi
   "has_$1" || fail "the part $1 is missing; tests/parts/list.sh says what it consists of"
-}
+)
 
 build() { # NAME OPTION..: builds the tests that the options choose, and prints the path of the program with this name
   local flags=("${cargo_flags[@]}")

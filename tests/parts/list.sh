@@ -76,7 +76,7 @@ declare -A TESTS_OF=(
   [shellcheck]=''
 )
 
-has() { for program; do command -v "$program" >/dev/null || return 1; done; }
+has() { local program; for program; do command -v "$program" >/dev/null || return 1; done; }
 
 apt_install() { # PACKAGE..: only as root, and one at a time
   has_root && has apt-get || return 1
