@@ -72,7 +72,8 @@ fn the_cockpit_sees_only_the_view_and_the_words() {
     for file in ["tui/paint", "tui/src"].into_iter().flat_map(|folder| sources(folder, &[".rs"])) {
         let code = code_of(&file.text);
         for name in names_after(&code, "quorate_state") {
-            if !["command", "plan_report"].contains(&name.as_str()) {
+            // The last two are plain enums, which the API sends in its list of releases.
+            if !["command", "plan_report", "ReleaseFate", "ReleaseTurn"].contains(&name.as_str()) {
                 breaches.push(format!("{}: quorate_state::{name}", file.path));
             }
         }
