@@ -1,5 +1,5 @@
 //! Draws a measure over time as bars, and gives it a round scale. A column shows the highest of its points, so a spike
-//! is visible at every width. Zero is a faint line, and a time without a record is dotted.
+//! is visible at every width. Zero has no bar, and a time without a record is dotted.
 
 use ratatui::layout::Rect;
 
@@ -10,6 +10,8 @@ use crate::time_axis::TimeAxis;
 
 /// 100 % in the units `Share` and `Usage`.
 pub const WHOLE_SHARE: u64 = 100_000;
+/// A value that is nearly zero is as faint as a bar is at so many eighths below its edge.
+const TRACE_DEPTH: usize = 12;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChartUnit {
@@ -34,7 +36,8 @@ impl ChartUnit {
             Self::Milliseconds if value < 1_000 => format!("{value} ms"),
             Self::Milliseconds => format!("{} s", format_thousandths(value)),
             Self::Share => format!("{}%", format_thousandths(value)),
-            Self::Usage => format!("{}%", value / 1_000),
+            // It is rounded up, as on the board and by `df`.
+            Self::Usage => format!("{}%", value.div_ceil(1_000)),
             Self::Cores => format_thousandths(value),
             Self::Mebibytes if value < 1_024 => format!("{value}M"),
             Self::Mebibytes => format!("{}G", format_thousandths(value.saturating_mul(1_000) / 1_024)),
@@ -77,7 +80,7 @@ pub struct BarSeries {
     pub colour: TextRole,
     /// One for each point of the axis.
     pub values: Vec<Option<u64>>,
-    /// The value at the upper edge.
+    /// The value at the top of the scale.
     pub top: u64,
 }
 
@@ -98,7 +101,7 @@ impl BarSeries {
 
     /// The role of a value: the measure's own colour, unless something is running out.
     pub fn role_of(&self, value: u64) -> TextRole {
-        match share_role(value / 1_000) {
+        match share_role(value.div_ceil(1_000)) {
             role if self.unit == ChartUnit::Usage && role != TextRole::Base => role,
             _ => self.colour,
         }
@@ -113,7 +116,8 @@ impl BarSeries {
         let glyphs = canvas.glyphs();
         let faint = canvas.style_for(TextRole::Rule);
         let top = self.top.max(1);
-        let height = u64::from(area.height);
+        // The scale ends at its tick in the middle of the top row, so no bar touches the chart above it.
+        let tallest = (8 * u64::from(area.height) - 4).max(6);
         for column in 0..area.width {
             let x = area.x + column;
             let base = (x, area.bottom() - 1);
@@ -121,14 +125,15 @@ impl BarSeries {
                 None => {
                     canvas.buf[base].set_symbol(glyphs.dot).set_style(faint);
                 }
-                Some(0) => {
-                    canvas.buf[base].set_char(glyphs.levels[1]).set_style(faint);
-                }
                 Some(value) => {
-                    let eighths = value.min(top).saturating_mul(8 * height).div_ceil(top);
+                    let scaled = value.min(top).saturating_mul(tallest);
+                    let eighths = scaled.div_ceil(top);
+                    // The lowest bar overstates a value that is nearly zero, so there it is faint.
+                    let is_trace = scaled < top / 4;
+                    let bright = canvas.theme.chart_style(self.role_of(value));
                     for row in 0..eighths.div_ceil(8) {
-                        let role = self.role_of(value.min(top / height * (row + 1)));
-                        let style = canvas.theme.chart_style(role, (100 * (row + 1) / height) as u32);
+                        let depth = if is_trace { TRACE_DEPTH } else { (eighths - 8 * row) as usize };
+                        let style = canvas.theme.fade_bar(bright, depth);
                         let level = glyphs.levels[(eighths - 8 * row).min(8) as usize];
                         canvas.buf[(x, base.1 - row as u16)].set_char(level).set_style(style);
                     }
@@ -162,13 +167,13 @@ mod tests {
     fn a_spike_keeps_its_height_at_every_width() {
         for columns in 1..40 {
             let values = (0..288).map(|at| Some(if at == 101 { 800 } else { 1 })).collect();
-            assert_eq!(draw_row(values, columns).matches('█').count(), 1, "{columns}");
+            assert_eq!(draw_row(values, columns).matches('▆').count(), 1, "{columns}");
         }
     }
 
     #[test]
     fn few_points_fill_the_width_and_a_gap_is_not_zero() {
-        assert_eq!(draw_row(vec![Some(0), None, Some(40), Some(80)], 8), "▁▁··▄▄██");
+        assert_eq!(draw_row(vec![Some(0), None, Some(40), Some(80)], 8), "  ··▃▃▆▆");
     }
 
     #[test]
@@ -178,6 +183,7 @@ mod tests {
         assert_eq!(top(ChartUnit::Milliseconds, 1_480), "2 s");
         assert_eq!(top(ChartUnit::Mebibytes, 610), "1G");
         assert_eq!(top(ChartUnit::Share, 0), "1%");
+        assert_eq!(ChartUnit::Usage.format_value(25_300), "26%");
         assert_eq!([0, 3, 120, 9_999].map(format_thousandths), ["0", "0.003", "0.12", "10"]);
     }
 }

@@ -266,6 +266,7 @@ impl LoadGraph {
             for (y, rows) in (area.top()..area.bottom()).rev().take(eighths.div_ceil(8)).zip(1_u64..) {
                 let percent = format::percent_of(value.min(top * rows / height), self.limit).min(100);
                 let style = canvas.theme.graph_style(self.calm_role(), percent as u32);
+                let style = if height > 1 { canvas.theme.fade_bar(style, eighths) } else { style };
                 canvas.buf[(column.x, y)].set_char(glyphs.levels[eighths.min(8)]).set_style(style);
                 eighths = eighths.saturating_sub(8);
             }

@@ -85,7 +85,7 @@ pub(super) const UNICODE_GLYPHS: Glyphs = Glyphs {
     newest_data: "◆",
     copy: "◇",
     release: "▲",
-    tick: "┤",
+    tick: "├",
     levels: [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'],
 };
 

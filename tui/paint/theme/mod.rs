@@ -54,8 +54,13 @@ const ROLE_COUNT: usize = 20;
 /// of an alarm.
 const GRAPH_STOPS: [u32; 3] = [30, 75, 95];
 
+/// The percentage of its colour that a bar keeps, for each quarter of a row below its upper edge.
+const BAR_STRENGTHS: [u32; 10] = [100, 92, 80, 68, 54, 40, 32, 27, 24, 22];
+
 /// The colours of bars on a light background. Those of text have to be dark there, and their blends look muddy.
-const LIGHT_BARS: [(TextRole, Color); 4] = [
+const LIGHT_BARS: [(TextRole, Color); 6] = [
+    (TextRole::Accent, Color::Rgb(0x12, 0xb0, 0xc4)),
+    (TextRole::Key, Color::Rgb(0x9a, 0x6b, 0xf5)),
     (TextRole::Ok, Color::Rgb(0x34, 0xc7, 0x7b)),
     (TextRole::Notice, Color::Rgb(0x4a, 0x9e, 0xff)),
     (TextRole::Warning, Color::Rgb(0xff, 0xc4, 0x2e)),
@@ -318,12 +323,21 @@ impl Theme {
         colour.map_or_else(Style::new, |colour| Style::new().fg(colour))
     }
 
-    /// Returns the style of a chart's bars at a height in percent. With true colours they fade towards their base.
-    pub fn chart_style(&self, role: TextRole, height: u32) -> Style {
-        let Some(colour) = self.bar_colour(role) else { return Style::new() };
+    /// Returns the style of a chart's bars at their upper edge.
+    pub fn chart_style(&self, role: TextRole) -> Style {
+        self.bar_colour(role).map_or_else(Style::new, |colour| Style::new().fg(colour))
+    }
+
+    /// Fades a cell of a bar whose upper edge is so many eighths above the cell's base. A chart then reads as a bright
+    /// line over a faint area.
+    pub fn fade_bar(&self, style: Style, eighths: usize) -> Style {
+        let strength = BAR_STRENGTHS[(eighths / 2).min(BAR_STRENGTHS.len() - 1)];
         let ground = self.style_for(TextRole::Base).bg.filter(|_| self.has_shades());
-        let faded = ground.and_then(|ground| blend_colours(ground, colour, 50 + height.min(100) / 2));
-        Style::new().fg(faded.unwrap_or(colour))
+        match ground.zip(style.fg).and_then(|(ground, colour)| blend_colours(ground, colour, strength)) {
+            Some(faded) => style.fg(faded),
+            None if self.has_shades() && !self.light && eighths > 8 => style.add_modifier(Modifier::DIM),
+            None => style,
+        }
     }
 
     fn bar_colour(&self, role: TextRole) -> Option<Color> {

@@ -7,26 +7,28 @@ use crate::graphs::chart_set::GraphSubject;
 pub(crate) struct ChartColumns {
     /// 0 where the hosts are compared, because their names are written once for three charts.
     pub label: u16,
-    /// The scale with its line.
-    pub scale: u16,
+    /// The newest value, or that at the cursor.
+    pub figure: u16,
     pub bars: u16,
+    /// The scale with its line. Where the hosts are compared, it is in their heading.
+    pub scale: u16,
 }
 
 impl ChartColumns {
     pub fn of(subject: &GraphSubject, width: u16) -> ChartColumns {
         if *subject == GraphSubject::Hosts {
             let third = (width - measure_host_names(width)) / 3;
-            return ChartColumns { label: 0, scale: 6, bars: third.saturating_sub(7) };
+            return ChartColumns { label: 0, figure: 6, bars: third.saturating_sub(8), scale: 1 };
         }
-        ChartColumns { label: 11, scale: 9, bars: width.saturating_sub(21) }
+        ChartColumns { label: 11, figure: 9, bars: width.saturating_sub(29), scale: 8 }
     }
 
     /// The whole width, with one empty column at the right.
     pub fn total(self) -> u16 {
-        self.label + self.scale + self.bars + 1
+        self.label + self.figure + self.bars + self.scale + 1
     }
 }
 
 pub(crate) fn measure_host_names(width: u16) -> u16 {
-    (width / 5).min(22)
+    (width / 6).min(22)
 }

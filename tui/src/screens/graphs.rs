@@ -188,12 +188,21 @@ fn draw_releases(
             canvas.styled_span(format!("{:<14}", name_moment(stack.app, effect.mark.at)), TextRole::Dim),
             canvas.styled_span(format!("{verdict:<12}"), role),
         ];
+        let mut has_figures = false;
+        let mut figures = Vec::new();
         let mut compare = |name: &str, unit: ChartUnit, read: fn(PeriodFigures) -> Option<u64>| {
-            let [before, after] = [effect.before, effect.after]
-                .map(|side| read(side).map_or_else(|| "-".to_owned(), |value| unit.format_value(value)));
-            spans.push(canvas.styled_span(format!("  {name} "), TextRole::Dim));
-            spans
-                .push(canvas.styled_span(format!("{before:>6} {} {after:<6}", glyphs.arrow), TextRole::Base));
+            let sides =
+                [effect.before, effect.after].map(|side| read(side).map(|value| unit.format_value(value)));
+            let text = match sides {
+                [Some(before), Some(after)] => format!("{before:>6} {} {after}", glyphs.arrow),
+                [Some(before), None] => format!("{before:>6} before"),
+                [None, Some(after)] => format!("{after:>6} after"),
+                [None, None] => String::new(),
+            };
+            has_figures |= !text.is_empty();
+            let label = if text.is_empty() { " ".repeat(name.len()) } else { name.to_owned() };
+            figures.push(canvas.styled_span(format!("  {label} "), TextRole::Dim));
+            figures.push(canvas.styled_span(format!("{text:<15}"), TextRole::Base));
         };
         if has_traffic {
             compare("p95", ChartUnit::Milliseconds, |side| side.p95_ms);
@@ -201,6 +210,11 @@ fn draw_releases(
         }
         if !has_traffic || area.width >= MEMORY_MIN_WIDTH {
             compare("memory", ChartUnit::Mebibytes, |side| side.memory_mib);
+        }
+        if has_figures {
+            spans.append(&mut figures);
+        } else {
+            spans.push(canvas.styled_span("  too little is recorded to compare", TextRole::Dim));
         }
         canvas.draw_line(row, 0, &Line::from(spans));
         canvas.on_click(row, ClickTarget::Moment(effect.mark.at));
@@ -218,7 +232,7 @@ fn draw_hosts(canvas: &mut Canvas<'_>, area: Rect, stack: &ChartStack<'_>, total
     let (rows, below) = split_bottom(split_top(names, 1).1, AXIS_ROWS);
     for (host, row) in hosts.iter().zip(split_among_charts(rows, count)) {
         let name = canvas.labels.fit_text(host.node.as_str(), usize::from(row.width.saturating_sub(2)));
-        canvas.draw_text(row, row.height.saturating_sub(1), &format!("  {name}"), TextRole::Base);
+        canvas.draw_text(row, row.height / 2, &format!("  {name}"), TextRole::Title);
     }
     if total > hosts.len() {
         canvas.draw_text(below, 0, &format!("  {} more", total - hosts.len()), TextRole::Dim);
@@ -231,7 +245,7 @@ fn draw_hosts(canvas: &mut Canvas<'_>, area: Rect, stack: &ChartStack<'_>, total
             canvas.styled_span(chart.label, TextRole::Title),
             canvas.styled_span(format!(" 0-{top}"), TextRole::Dim),
         ]);
-        canvas.draw_line(split_left(here, stack.columns.scale, 0).1, 0, &heading);
+        canvas.draw_line(split_left(here, stack.columns.figure, 0).1, 0, &heading);
         let charts: Vec<_> = hosts.iter().map(|host| &host.charts[measure]).collect();
         stack.draw(canvas, split_top(here, 1).1, &charts);
     }

@@ -8,7 +8,8 @@ use quorate_paint::theme::TextRole;
 use quorate_paint::time_axis::TimeAxis;
 use quorate_trends::TrendSpan;
 use ratatui::layout::Rect;
-use ratatui::text::Line;
+use ratatui::style::Modifier;
+use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
 use crate::app::App;
@@ -19,7 +20,7 @@ use crate::graphs::layout::ChartColumns;
 /// The width of ` 1 h [24 h] 7 d ` with a space on each side and the end of the rule.
 const SPANS_WIDTH: u16 = 20;
 /// Charts of at least this height give up a row to stand apart.
-const SPACED_HEIGHT: u16 = 4;
+const SPACED_HEIGHT: u16 = 5;
 
 /// Draws a rule with a title and the spans, and returns the area below it.
 pub(crate) fn draw_span_rule(canvas: &mut Canvas<'_>, area: Rect, app: &App, title: &str) -> Rect {
@@ -74,7 +75,7 @@ impl ChartStack<'_> {
     }
 
     fn bars_of(&self, area: Rect) -> Rect {
-        split_left(split_left(area, self.columns.label + self.columns.scale, 0).1, self.columns.bars, 0).0
+        split_left(split_left(area, self.columns.label + self.columns.figure, 0).1, self.columns.bars, 0).0
     }
 
     pub fn draw(&self, canvas: &mut Canvas<'_>, area: Rect, charts: &[&NamedChart]) {
@@ -100,6 +101,7 @@ impl ChartStack<'_> {
             }
         }
         for (chart, here) in charts.iter().zip(split_among_charts(upper, charts.len() as u16)) {
+            self.draw_name(canvas, here, chart);
             self.draw_scale(canvas, here, chart);
             chart.series.draw(canvas, self.bars_of(here), &axis);
         }
@@ -122,11 +124,9 @@ impl ChartStack<'_> {
         ranges.collect()
     }
 
-    /// Draws the name, the value at the cursor or else the newest, and the scale. Where only one of the last two has
-    /// room, it is the value.
-    fn draw_scale(&self, canvas: &mut Canvas<'_>, area: Rect, chart: &NamedChart) {
+    /// Draws the name with the value at the cursor, or else the newest.
+    fn draw_name(&self, canvas: &mut Canvas<'_>, area: Rect, chart: &NamedChart) {
         let series = &chart.series;
-        let glyphs = canvas.glyphs();
         let value = match self.cursor_column() {
             Some(column) => series.value_in_column(&self.axis(), column),
             None => series.newest_value(),
@@ -134,27 +134,37 @@ impl ChartStack<'_> {
         let figure = value.map_or_else(|| "-".to_owned(), |value| series.unit.format_value(value));
         let role = value.filter(|value| *value > 0).map_or(TextRole::Dim, |value| series.role_of(value));
         let (label, rest) = split_left(area, self.columns.label, 0);
-        let scale = split_left(rest, self.columns.scale, 0).0;
-        canvas.draw_text(label, 0, &format!("  {}", chart.label), TextRole::Base);
-        canvas.draw_text(label, 1, &format!("  {figure}"), role);
-        let has_scale = label.width > 0 && area.height > 1;
-        let width = usize::from(self.columns.scale - 2);
+        let row = area.height / 2;
+        canvas.draw_text(label, row, &format!("  {}", chart.label), TextRole::Base);
+        let width = usize::from(self.columns.figure - 2);
+        let style = canvas.style_for(role).add_modifier(Modifier::BOLD);
+        canvas.draw_line(rest, row, &Line::from(Span::styled(format!("{figure:>width$}"), style)));
+        if series.values.iter().all(|value| *value == Some(0)) {
+            canvas.draw_text(self.bars_of(area), row, "none in this span", TextRole::Dim);
+        }
+    }
+
+    /// Draws the scale right of the bars, where it cannot be taken for the current value.
+    fn draw_scale(&self, canvas: &mut Canvas<'_>, area: Rect, chart: &NamedChart) {
+        let series = &chart.series;
+        let glyphs = canvas.glyphs();
+        let ChartColumns { label, figure, bars, scale } = self.columns;
+        let area = split_left(split_left(area, label + figure + bars, 0).1, scale, 0).0;
         for row in 0..area.height {
-            let is_last = row + 1 == area.height;
-            let (text, role, edge) = match row {
-                _ if !has_scale && is_last => (figure.clone(), role, glyphs.vertical),
-                0 if has_scale => (series.unit.format_value(series.top), TextRole::Dim, glyphs.tick),
-                _ if is_last && area.height > 2 => ("0".to_owned(), TextRole::Dim, glyphs.tick),
-                _ if has_scale && area.height >= 5 && row == area.height / 2 => {
-                    (series.unit.format_value(series.top / 2), TextRole::Dim, glyphs.tick)
-                }
-                _ => (String::new(), TextRole::Dim, glyphs.vertical),
+            let value = match row {
+                _ if label == 0 => None,
+                0 => Some(series.top),
+                _ => (area.height >= 5 && row == area.height / 2).then_some(series.top / 2),
             };
-            let spans = vec![
-                canvas.styled_span(format!("{text:>width$} "), role),
-                canvas.styled_span(edge, TextRole::Rule),
-            ];
-            canvas.draw_line(scale, row, &Line::from(spans));
+            let edge = match value {
+                Some(_) if row == 0 => glyphs.corners[0],
+                Some(_) => glyphs.tick,
+                None => glyphs.vertical,
+            };
+            let mut spans = vec![canvas.styled_span(edge, TextRole::Rule)];
+            let text = value.map(|value| format!(" {}", series.unit.format_value(value)));
+            spans.extend(text.map(|text| canvas.styled_span(text, TextRole::Dim)));
+            canvas.draw_line(area, row, &Line::from(spans));
         }
     }
 
@@ -163,8 +173,8 @@ impl ChartStack<'_> {
         let glyphs = canvas.glyphs();
         let mut row = AxisRow::new(split_top(area, 1).0);
         if area.height > 1 {
-            let line = format!("{}{}", glyphs.corners[2], glyphs.horizontal.repeat(usize::from(area.width)));
-            let with_corner = Rect { x: area.x.saturating_sub(1), width: area.width + 1, ..area };
+            let line = glyphs.horizontal.repeat(usize::from(area.width)) + glyphs.corners[3];
+            let with_corner = Rect { width: area.width + 1, ..area };
             canvas.draw_text(with_corner, 0, &line, TextRole::Rule);
         }
         // The newest release gets its number first. One that has no room keeps its sign.
@@ -201,7 +211,17 @@ impl ChartStack<'_> {
         if area.height > 1 {
             row = AxisRow::new(split_top(area, 1).1);
         }
-        for (column, text) in axis.list_labels(&self.app.clock) {
+        let clock = &self.app.clock;
+        let mut labels = axis.list_labels(clock);
+        labels.retain(|(column, text)| usize::from(*column) + text.width() < usize::from(area.width));
+        // A single round time does not tell how long the axis is, so its ends are named instead.
+        if labels.len() < 2 {
+            let is_long = axis.end().duration_since(axis.from).0 > TrendSpan::Day.length().0 / 2;
+            let [first, last] = [axis.from, axis.start_of(axis.points.saturating_sub(1))]
+                .map(|at| if is_long { clock.day_name(at) } else { clock.hour_minute(at) });
+            labels = vec![(0, first), (area.width.saturating_sub(last.width() as u16 + 1), last)];
+        }
+        for (column, text) in labels {
             let lead = if column == 0 { "" } else { " " };
             row.place(canvas, column.saturating_sub(1), &format!("{lead}{text} "), TextRole::Dim);
         }

@@ -9,7 +9,7 @@ use crate::canvas::Canvas;
 use crate::graphs::layout::ChartColumns;
 use crate::widgets::chart_stack::{ChartStack, draw_span_rule};
 
-/// So many charts are shown even if each has only one row. Further ones wait until all have two.
+/// So many charts are shown even if each has only one row. Further ones wait until all have three.
 const MAIN_CHARTS: u16 = 3;
 /// The height from which the marks have a row of their own.
 const TALL_HEIGHT: u16 = 12;
@@ -26,7 +26,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, title: &str) 
     let Some(set) = app.shown_charts().filter(|set| !set.charts.is_empty()) else { return };
     let axis_rows = 1 + u16::from(body.height >= TALL_HEIGHT);
     let rows = split_top(body, axis_rows).1.height;
-    let count = (rows / 2).max(rows.min(MAIN_CHARTS));
+    let count = (rows / 3).max(rows.min(MAIN_CHARTS));
     let charts: Vec<_> = set.charts.iter().take(usize::from(count)).collect();
     let columns = ChartColumns::of(&set.window.subject, body.width);
     ChartStack { app, set, columns, cursor: None, axis_rows }.draw(canvas, body, &charts);

@@ -60,6 +60,15 @@ fn the_smallest_screen_says_which_release_made_it_slow() {
 }
 
 #[test]
+fn a_release_without_a_record_around_it_says_so() {
+    let mut cockpit = open_web();
+    answer_with(&mut cockpit, |trends| {
+        trends.subjects.values_mut().for_each(|points| points[10..].fill(None))
+    });
+    assert_has_row(&cockpit.screen(), &["▲40", "too little is recorded to compare"]);
+}
+
+#[test]
 fn the_totals_are_exact() {
     let mut cockpit = open_web();
     answer_with(&mut cockpit, |trends| {
@@ -81,7 +90,7 @@ fn the_cursor_visits_incidents_and_releases_and_opens_the_log_there() {
         _ => None,
     });
     assert_eq!(asked, Some((vec!["web".to_owned()], WallMs(AT - 5 * HOUR_MS))));
-    assert_shows(cockpit.all(&["esc", "right"]), &["release 40 ran", "\n  480 ms"]);
+    assert_shows(cockpit.all(&["esc", "right"]), &["release 40 ran", "p95 time  480 ms"]);
     assert_shows(cockpit.press("click:✗39"), &["release 39 at 17:12Z, which failed"]);
 }
 
