@@ -2,7 +2,8 @@
 //!
 //! FIXTURE is a fixture of the tests, or a JSON file that `tests/long.sh states` has saved. `ascii` is for a terminal that
 //! knows no other letters, and `theme:NAME` prints true colours. A key is a name such as `3`, `j`, `enter` or `ctrl-s`, or
-//! one of `type:TEXT`, `wait:MS`, `size:WIDTHxHEIGHT`, `foresees` and `answers`, which answers the queries that are due.
+//! one of `type:TEXT`, `wait:MS`, `size:WIDTHxHEIGHT`, `foresees`, `plans`, which answers the dialog of a deploy, and
+//! `answers`, which answers the queries that are due.
 //!
 //! `real` is a cluster of seven nodes and 40 services with long names, and `real_lost`, `real_drain` and `real_split` are
 //! its incidents. On `release_done`, `release_running`, `release_held` and `release_reverted`, press `R`.
@@ -19,8 +20,9 @@ use fixtures::real_names::with_real_names;
 use fixtures::releases::{answer_releases, with_release};
 use keys::Keys;
 use keys::colours::{format_in_colours, open_in_colours};
+use quorate_model::ids::Revision;
 use quorate_state::ReleaseFate;
-use quorate_tui::Msg;
+use quorate_tui::{CockpitRequest, DeployNews, DeployPreview, DeployRequest, Msg, PlanPreview};
 use quorate_view::{ClusterView, JsonAnswer, Outlook};
 
 const USAGE: &str = "usage: screens morning|healthy|lost|drain|empty|no_quorum|split|fenced|to_be_fenced|big|\
@@ -52,6 +54,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             None if key == "answers" => {
                 cockpit.looks_out(&view);
             }
+            None if key == "plans" => answer_deploy(&mut cockpit),
             None if key == "foresees" => {
                 cockpit.foresees(Ok(fixtures::foresight(1_204)));
             }
@@ -68,6 +71,20 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     print!("{}", if theme.is_some() { format_in_colours(&cockpit.draw().0) } else { cockpit.screen() });
     Ok(())
+}
+
+fn answer_deploy(cockpit: &mut Keys) {
+    for request in std::mem::take(&mut cockpit.outs).into_iter().chain(cockpit.app.take_queries()) {
+        let CockpitRequest::Deploy(DeployRequest::Plan { id, .. }) = request else { continue };
+        let preview = DeployPreview {
+            plan: PlanPreview { revision: Revision(1_204), lines: Vec::new(), digest: "5eed".to_owned() },
+            project: "shop".parse().ok(),
+            folder: Some("/srv/shop".to_owned()),
+            changes: vec!["web: image shop:41 -> shop:42".to_owned()],
+            notes: vec!["note: tty is dropped".to_owned()],
+        };
+        cockpit.take(Msg::Deploy(Box::new(DeployNews::Planned { id, outcome: Ok(preview) })));
+    }
 }
 
 fn parse_size(text: &str) -> Result<(u16, u16), Box<dyn Error>> {

@@ -158,6 +158,28 @@ pub fn first_fitting(texts: &[String], width: u16) -> &str {
     texts.iter().find(|text| text.width() <= usize::from(width)).or(texts.last()).map_or("", String::as_str)
 }
 
+/// Shortens two versions of a long list such as `[a, b, c]` to the items that differ and the one before them, which is
+/// often their option. Other values stay whole.
+pub fn shorten_changed_lists(old: &str, new: &str) -> [String; 2] {
+    const LONGEST_WHOLE: usize = 30;
+    let lists =
+        [old, new].map(|text| Some(Vec::from_iter(text.strip_prefix('[')?.strip_suffix(']')?.split(", "))));
+    let (before, after) = match lists {
+        [Some(before), Some(after)] if old.len().max(new.len()) > LONGEST_WHOLE => (before, after),
+        _ => return [old, new].map(str::to_owned),
+    };
+    let shared = before.iter().zip(&after).take_while(|(one, other)| one == other).count();
+    let ends = before[shared..].iter().rev().zip(after[shared..].iter().rev());
+    let tail = ends.take_while(|(one, other)| one == other).count();
+    let head = shared.saturating_sub(1);
+    [before, after].map(|items| {
+        let mut kept = Vec::from_iter((head > 0).then_some("..."));
+        kept.extend(&items[head..items.len() - tail]);
+        kept.extend((tail > 0).then_some("..."));
+        format!("[{}]", kept.join(", "))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

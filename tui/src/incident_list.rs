@@ -12,7 +12,7 @@ use quorate_view::table_cells::format_duration;
 use crate::app::App;
 use crate::commands::UiCommand;
 use crate::location::ScreenId;
-use crate::morning_text::count_releases;
+use crate::morning_text::count_deploys;
 use crate::msg::CockpitRequest;
 use crate::places::{Place, PlaceRow, PlaceValue};
 use crate::rows::TableRow;
@@ -112,7 +112,7 @@ impl App {
         ])
     }
 
-    /// Words the releases and incidents of the last day for Home, as far as they are known. The longest wording is first.
+    /// Words the deploys and incidents of the last day for Home, as far as they are known. The longest wording is first.
     pub(crate) fn word_since_yesterday(&self) -> Vec<String> {
         if !self.is_home() || self.past.is_some() {
             return Vec::new();
@@ -121,9 +121,9 @@ impl App {
         let is_quiet = list.recorded_since.is_some() && list.items.iter().all(|report| !report.ongoing);
         let incidents =
             self.summarize_last_day().or_else(|| is_quiet.then(|| vec!["no incident".to_owned()]));
-        let parts: Vec<String> = match (count_releases(&self.outlook.morning), incidents) {
-            (Some(releases), Some(forms)) => forms.iter().map(|form| format!("{releases}, {form}")).collect(),
-            (releases, forms) => forms.unwrap_or_else(|| Vec::from_iter(releases)),
+        let parts: Vec<String> = match (count_deploys(&self.outlook.morning), incidents) {
+            (Some(deploys), Some(forms)) => forms.iter().map(|form| format!("{deploys}, {form}")).collect(),
+            (deploys, forms) => forms.unwrap_or_else(|| Vec::from_iter(deploys)),
         };
         parts.iter().map(|part| format!("Since yesterday: {part}.")).collect()
     }

@@ -167,12 +167,12 @@ pub(crate) fn word_disk(disk: DiskMorning) -> (Vec<String>, TextRole) {
     (texts, if role == TextRole::Base && left_ms < 7 * DAY_MS { TextRole::Warning } else { role })
 }
 
-/// Counts the releases of the last day, if a node has answered with any facts.
-pub(crate) fn count_releases(facts: &MorningFacts) -> Option<String> {
+/// Counts the last day's deploys of projects and of lone services, if a node has answered with any facts.
+pub(crate) fn count_deploys(facts: &MorningFacts) -> Option<String> {
     match facts.releases_in_day {
         0 if facts.services.is_empty() => None,
-        0 => Some("no release".to_owned()),
-        count => Some(format::count_noun(count as usize, "release")),
+        0 => Some("no deploy".to_owned()),
+        count => Some(format::count_noun(count as usize, "deploy")),
     }
 }
 

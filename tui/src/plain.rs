@@ -11,7 +11,7 @@ use quorate_view::{ClusterView, Outlook};
 use crate::board_facts::count_last_minute;
 use crate::groups::is_background;
 use crate::loss_text;
-use crate::morning_text::{RowMorning, count_releases, find_disk, word_disk, word_error_share, word_rate};
+use crate::morning_text::{RowMorning, count_deploys, find_disk, word_disk, word_error_share, word_rate};
 use crate::rows::{CellContext, TableRow};
 use crate::summary::spell_out_status;
 use crate::table_model::{TableId, TableModel, TableScope};
@@ -72,7 +72,7 @@ pub fn plain_text(screen: &str, view: &ClusterView, outlook: &Outlook) -> String
 fn describe_morning(view: &ClusterView, outlook: &Outlook) -> Vec<String> {
     let facts = &outlook.morning;
     let mut lines =
-        Vec::from_iter(count_releases(facts).map(|releases| format!("Since yesterday: {releases}.")));
+        Vec::from_iter(count_deploys(facts).map(|deploys| format!("Since yesterday: {deploys}.")));
     for service in view.services.values().filter(|service| !service.is_helper() && !is_background(service)) {
         let morning = RowMorning::of(&TableRow::Service(service.clone()), facts);
         let mut parts = vec![("release", morning.word_release(view.at))];

@@ -366,7 +366,14 @@ pub(crate) fn describe_reservations(node: &NodeView) -> (String, TextRole) {
 /// Says where a stack runs, and what happens to it and its data if that node dies.
 fn describe_stack(app: &App, owner: &ServiceView, ctx: &CellContext<'_>) -> Sentences {
     let shown = app.instances_under(&RowSubject::Service(owner.name.clone()));
-    quote_runbook(owner).into_iter().chain(describe_instances(app, owner, &shown, ctx)).collect()
+    let mut sentences = describe_instances(app, owner, &shown, ctx);
+    // The operator knows the stack, and not the helper that holds its data. In trouble, commands need the helper's name.
+    if let Some(instance) = shown.first().filter(|_| owner.verdict.level == Severity::Ok) {
+        for (text, _) in &mut sentences {
+            *text = text.replace(&instance.slot, owner.name.stack_name());
+        }
+    }
+    quote_runbook(owner).into_iter().chain(sentences).collect()
 }
 
 /// Returns the title of a fold and what it holds.

@@ -2,6 +2,7 @@
 
 use quorate_model::event_kinds::DeployCause;
 use quorate_model::spec::{ServiceSpec, diff_services};
+use quorate_paint::format::shorten_changed_lists;
 use quorate_paint::theme::TextRole;
 use quorate_view::{ClusterView, ServiceView, VersionView};
 
@@ -33,8 +34,7 @@ pub(crate) fn describe_changes(specs: &[ServiceSpec], view: Option<&ClusterView>
         for change in fields {
             let show = |value: &Option<String>| value.clone().unwrap_or_else(|| "nothing".into());
             let by_hand = if scaled && change.path == "replicas" { " (it was scaled by hand)" } else { "" };
-            let old = show(&change.old);
-            let new = show(&change.new);
+            let [old, new] = shorten_changed_lists(&show(&change.old), &show(&change.new));
             out.push((
                 format!("~ {} {}: {old} -> {new}{by_hand}", spec.name, change.path),
                 TextRole::Warning,
@@ -63,7 +63,8 @@ fn describe_difference(now: &ServiceSpec, then: &ServiceSpec) -> Vec<(String, Te
     let changes = diff_services(now, then).into_iter();
     changes
         .map(|change| {
-            (format!("{}: {} -> {}", change.path, show(change.old), show(change.new)), TextRole::Warning)
+            let [old, new] = shorten_changed_lists(&show(change.old), &show(change.new));
+            (format!("{}: {old} -> {new}", change.path), TextRole::Warning)
         })
         .collect()
 }

@@ -77,6 +77,9 @@ impl TableId {
     }
 }
 
+/// A board with sites opens its projects only if it has at most so many services.
+const MAX_OPEN_WITH_SITES: usize = 6;
+
 /// Which object a detail screen is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum TableScope {
@@ -265,7 +268,7 @@ impl TableModel {
                 && view.services.values().any(|it| it.verdict.level >= Severity::Warning));
         let most_open = match self.id {
             // The row of a project has its figures, and all projects should fit one screen.
-            TableId::Board if view.services.values().map(Arc::as_ref).any(is_site) => 0,
+            TableId::Board if view.services.values().map(Arc::as_ref).any(is_site) => MAX_OPEN_WITH_SITES,
             _ if has_trouble => MAX_OPEN_IN_TROUBLE,
             TableId::Board => MAX_UNFOLDED,
             _ => usize::MAX,

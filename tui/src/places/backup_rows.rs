@@ -85,16 +85,18 @@ fn build_data_row(
         let separator = if reason.is_empty() { "" } else { ": " };
         format!("no backup of {}{separator}{reason}", item.data.describe())
     });
+    let short_note = uncovered.map(|item| format!("no backup of {}", item.data.describe()));
     let Some(backups) = backups else {
         let note = missing.unwrap_or_else(|| "no backup is set up".to_owned());
         let cells = BackupCells { name: name.to_owned(), note, ..BackupCells::default() };
-        return cells.into_row(view.at).warn_if(gap.is_some() || items.is_empty());
+        return PlaceRow { short_note, ..cells.into_row(view.at) }.warn_if(gap.is_some() || items.is_empty());
     };
     let notes = [
         backups.describe_problem(view.at).map(|problem| format!("the backup {problem}")),
         describe_work(backups).or_else(|| backups.explain_failed_restore(name)),
         missing,
     ];
+    let short_note = short_note.filter(|_| notes.iter().flatten().count() == 1);
     let cells = BackupCells {
         name: name.to_owned(),
         newest: backups.backups.iter().find(|backup| backup.other_cluster.is_none()).map(|backup| backup.at),
@@ -102,7 +104,8 @@ fn build_data_row(
         stored_in: backups.repository.clone(),
         note: Vec::from_iter(notes.into_iter().flatten()).join("; "),
     };
-    cells.into_row(view.at).warn_if(gap.is_some() || backups.describe_trouble(view.at).is_some())
+    PlaceRow { short_note, ..cells.into_row(view.at) }
+        .warn_if(gap.is_some() || backups.describe_trouble(view.at).is_some())
 }
 
 fn describe_work(backups: &DataBackupsView) -> Option<String> {
@@ -128,7 +131,7 @@ fn build_cluster_rows(view: &ClusterView) -> Vec<PlaceRow> {
         };
         rows.push(cells.into_row(view.at).warn_if(own.failure.is_some()));
     } else if view.cluster.backups.is_empty() {
-        let note = "set backup.repository to back up everything".to_owned();
+        let note = "set backup.repository to back it up".to_owned();
         rows.push(BackupCells { name, note, ..BackupCells::default() }.into_row(view.at).warn_if(true));
     }
     for (node, status) in &view.cluster.backups {

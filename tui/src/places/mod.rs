@@ -54,6 +54,8 @@ pub struct PlaceRow {
     has_content: bool,
     /// For a row of backups, the instance whose data it is about.
     instance: Option<String>,
+    /// What the table shows in place of a long last value, which is then whole only below the table.
+    short_note: Option<String>,
 }
 
 /// The value of a cell. Numbers and times sort as such.
@@ -108,6 +110,7 @@ impl PlaceRow {
             has_actions: true,
             has_content: false,
             instance: None,
+            short_note: None,
         }
     }
 
@@ -165,7 +168,8 @@ impl PlaceRow {
     }
 
     pub(crate) fn cell(&self, column: usize, ctx: &CellContext<'_>) -> Cell {
-        let text = self.shown_text(column, &ctx.clock);
+        let short = self.short_note.clone().filter(|_| column + 1 == self.values.len());
+        let text = short.unwrap_or_else(|| self.shown_text(column, &ctx.clock));
         match (column, self.level) {
             (0, Severity::Ok) => Cell::new(text, TextRole::Title),
             (0, level) => Cell::new(format!("{} {text}", level_glyph(level, ctx.glyphs)), level_role(level)),

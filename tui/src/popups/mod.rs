@@ -83,7 +83,7 @@ pub(crate) fn paste_text(app: &mut App, text: &str) {
 }
 
 /// Draws the popups over the whole screen, whose body begins in row `body_top`.
-pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, body_top: u16, app: &App) {
+pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, mut body_top: u16, app: &App) {
     for popup in &app.popups {
         canvas.cursor = None;
         canvas.click_areas.clear();
@@ -106,7 +106,11 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, body_top: u16, app: &App
             Popup::Prompt(prompt) => prompt::draw(canvas, area, prompt),
             Popup::Picker(picker) => picker::draw(canvas, area, app, picker),
             Popup::Dialog(dialog) => dialog::draw(canvas, area, app, dialog),
-            Popup::Editor(editor) => editor::draw(canvas, area, app, editor),
+            Popup::Editor(editor) => {
+                editor::draw(canvas, area, app, editor);
+                // The editor covers the status lines, and is dimmed as a whole.
+                body_top = area.y + 1;
+            }
         }
     }
     if app.popups.is_empty() && !app.pending_keys.is_empty() {

@@ -31,8 +31,15 @@ fn author_cell(c: &ChangeView, _: &CellContext<'_>) -> Cell {
 }
 
 fn change_cell(c: &ChangeView, ctx: &CellContext<'_>) -> Cell {
+    // The events of a project leave its name to their subject, for which this table has no column.
+    let what = match c.subject.strip_prefix("project ") {
+        Some(project) if !c.what.split([' ', ',', ':']).any(|word| word == project) => {
+            format!("{project}: {}", c.what)
+        }
+        _ => c.what.clone(),
+    };
     match c.level {
-        Severity::Ok => Cell::plain(&*c.what),
-        level => Cell::new(format!("{} {}", level_glyph(level, ctx.glyphs), c.what), level_role(level)),
+        Severity::Ok => Cell::plain(what),
+        level => Cell::new(format!("{} {what}", level_glyph(level, ctx.glyphs)), level_role(level)),
     }
 }

@@ -33,7 +33,7 @@ const TALL_HEIGHT: u16 = 30;
 /// The panes below the board leave it at least this many services.
 const MIN_SERVICE_ROWS: u16 = 3;
 /// The most rows for the selection with its charts.
-const MAX_CHARTED_ROWS: u16 = 20;
+const MAX_CHARTED_ROWS: u16 = 27;
 const MAX_SWITCHOVERS: usize = 3;
 /// The most rows for the nodes' cpu and memory together, on a calm screen and in an incident.
 const MAX_GRAPH_ROWS: u16 = 9;
@@ -165,7 +165,8 @@ fn count_graph_rows(app: &App) -> u16 {
     let selection = match has_trends(app) {
         // How the sites did all day says more than ten minutes of the hosts' load.
         true if app.board.known.has_sites => return 1,
-        true => details::CHARTED_HEIGHT,
+        // With these further rows, each chart has two.
+        true => details::CHARTED_HEIGHT + 4,
         false if app.side_pane_width() > 0 => 0,
         false => 7,
     };
@@ -190,9 +191,10 @@ fn request_rows(
     let is_tall = app.size.1 >= TALL_HEIGHT;
     let has_selection = app.count_rows(TableId::Board) > 0 || app.board.cursor.is_on_node;
     let is_busy = app.count_rows(TableId::Running) > 0;
+    // A site has twice as many charts as another service.
+    let share = if app.board.known.has_sites { app.size.1 / 2 } else { app.size.1 / 5 * 2 };
     // Running operations and a pane with the focus get their rows before the charts do.
-    let charted_rows =
-        if is_busy || !app.is_on_board() { 8 } else { (app.size.1 / 5 * 2).min(MAX_CHARTED_ROWS) };
+    let charted_rows = if is_busy || !app.is_on_board() { 8 } else { share.min(MAX_CHARTED_ROWS) };
     let selection = match is_tall {
         _ if !has_selection => PaneRows::NONE,
         _ if app.side_pane_width() > 0 => match trend_pane::wanted_rows(app) {

@@ -60,11 +60,10 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     let tall = table::row_height(RowKind::Countdowns, rest.width);
     let count = |id: TableId| if roomy && !is_minority { app.count_rows(id) } else { 0 };
     let countdowns = if is_compact { 0 } else { app.count_rows(TableId::Countdowns) };
-    let soon = PaneRows::for_table(
-        countdowns * tall,
-        3 * tall,
-        if is_minority { rest.height.max(3 * tall) } else { 12 * tall },
-    );
+    let mut soon = PaneRows::for_table(countdowns * tall, 3 * tall, 12 * tall);
+    if is_minority && countdowns > 0 {
+        soon.most = soon.most.max(rest.height);
+    }
     let listed =
         app.tables.get(&TableId::TopServices).map_or(0, |table| table.rows.len().clamp(1, 1_000) as u16);
     let services = PaneRows::for_table(listed.min(count(TableId::TopServices)), 2, 12);

@@ -5,7 +5,7 @@ use quorate_paint::format;
 use quorate_paint::surface::{indent_area, split_left, split_top};
 use quorate_paint::theme::TextRole;
 use quorate_state::ReleaseFate;
-use quorate_view::ClusterView;
+use quorate_view::{ClusterView, operator_name};
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 use unicode_width::UnicodeWidthStr;
@@ -19,7 +19,7 @@ use crate::releases::text::{change_lines, file_lines, progress_lines, wrap_lines
 
 /// From this width, the output or the file stands beside the details.
 const TWO_PANES_WIDTH: u16 = 120;
-const HEADERS: [&str; 6] = ["NO.", "STATE", "TIME", "BY", "COMMIT", "CHANGES"];
+const HEADERS: [&str; 6] = ["NO.", "STATE", "WHEN", "BY", "COMMIT", "CHANGES"];
 /// The columns of the cursor and the mark.
 const MARGIN: u16 = 3;
 const MIN_OUTPUT_ROWS: u16 = 4;
@@ -82,8 +82,16 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     draw_list(canvas, inner, app, view, browser);
     let title = match browser.marked_pair() {
         Some((from, to)) => format!("releases {from} and {to}"),
-        None => format!("release {}, by {}", selected.number, format::clean(&selected.by)),
+        // The hint to select a second release needs the room.
+        None if !browser.marked.is_empty() => format!("release {}", selected.number),
+        None => format!(
+            "release {}, by {} at {}",
+            selected.number,
+            format::clean(operator_name(&selected.by)),
+            app.clock.date_time(selected.at)
+        ),
     };
+    let below = split_top(below, u16::from(area.height >= 24)).1;
     draw_details(canvas, below, app, view, browser, &title);
 }
 
@@ -119,14 +127,12 @@ fn list_cells(
         minutes @ 60..2_880 => format!("{} h ago", minutes / 60),
         minutes => format!("{} d ago", minutes / 1_440),
     };
-    let is_wide = app.size.0 >= TWO_PANES_WIDTH;
-    let time = if is_wide { format!("{}  {age}", app.clock.date_time(release.at)) } else { age };
     let fit = |text: &str| format::fit_width(&format::clean(text), usize::from(app.size.0 / 8), glyphs.cut);
     [
         (format!("{:>3}", release.number), TextRole::Title),
         (format!("{glyph} {}", release.state), role),
-        (time, TextRole::Base),
-        (fit(&release.by), TextRole::Base),
+        (age, TextRole::Base),
+        (fit(operator_name(&release.by)), TextRole::Base),
         (fit(release.commit.as_deref().unwrap_or_default()), TextRole::Dim),
     ]
 }
@@ -141,9 +147,13 @@ fn draw_list(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView,
     for (at, header) in HEADERS.iter().enumerate() {
         // The last column has no cells here, and takes the remaining room.
         let widest = rows.iter().filter_map(|cells| cells.get(at)).map(|(text, _)| text.width()).max();
+        if widest == Some(0) {
+            columns.push(Rect::default());
+            continue;
+        }
         let column;
         (column, rest) = split_left(rest, widest.map_or(rest.width, |it| it.max(header.len()) as u16), 2);
-        canvas.draw_text(column, 0, header, TextRole::Header);
+        canvas.draw_text(column, 0, header, TextRole::Dim);
         columns.push(column);
     }
     let room = usize::from(area.height.saturating_sub(1));

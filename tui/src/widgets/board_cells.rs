@@ -320,9 +320,10 @@ impl<'a> RowCells<'a> {
                 ("running", "up")
             };
             let (doubt, role) = if self.ctx.certain { ("", TextRole::Ok) } else { ("?", TextRole::Inferred) };
-            let text = format!("{} {word}{doubt}", cell.count);
+            let count = if cell.count == 1 { String::new() } else { format!("{} ", cell.count) };
+            let text = format!("{count}{word}{doubt}");
             return CellLabel::new(
-                if text.len() <= room { text } else { format!("{} {short}{doubt}", cell.count) },
+                if text.len() <= room { text } else { format!("{count}{short}{doubt}") },
                 role,
             );
         }

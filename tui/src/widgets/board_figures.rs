@@ -5,6 +5,8 @@ use quorate_paint::surface::split_left;
 use quorate_paint::theme::{Glyphs, TextRole};
 use quorate_trends::ServicePoint;
 use ratatui::layout::Rect;
+use ratatui::style::Style;
+use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
 use crate::app::App;
@@ -88,7 +90,11 @@ impl RowFigures<'_> {
                 (BoardFact::Requests, Some(minute)) => {
                     let graph;
                     (graph, area) = split_left(area, GRAPH_WIDTH, 1);
-                    canvas.draw_text(graph, 0, &plot_requests(day, self.ctx.glyphs), TextRole::Accent);
+                    let bars = Span::styled(
+                        plot_requests(day, self.ctx.glyphs),
+                        canvas.theme.chart_style(TextRole::Accent),
+                    );
+                    canvas.draw_line(graph, 0, &Line::from(bars));
                     (
                         vec![format!("{:>6}", first_fitting(&word_rate(minute.requests), area.width))],
                         TextRole::Base,
@@ -98,7 +104,9 @@ impl RowFigures<'_> {
                 (BoardFact::Errors, Some(minute)) => word_errors(minute.failures(), minute.requests, day),
             };
             let role = if role == TextRole::Base && !self.ctx.certain { TextRole::Inferred } else { role };
-            canvas.draw_text(area, 0, first_fitting(&texts, area.width), role);
+            // The background of the selected row stays.
+            let style = Style { bg: None, ..canvas.style_for(role) };
+            canvas.draw_line(area, 0, &Line::from(Span::styled(first_fitting(&texts, area.width), style)));
         }
     }
 }

@@ -374,10 +374,10 @@ impl BoardGrid<'_> {
                     canvas.draw_text(area, 0, &format!("({count})"), TextRole::Dim);
                 }
                 _ => {
-                    let words = if role == TextRole::Ok {
-                        format!("{count} running")
-                    } else {
-                        format::count_noun(count, "service")
+                    let words = match (role, count) {
+                        (TextRole::Ok, 1) => "running".to_owned(),
+                        (TextRole::Ok, _) => format!("{count} running"),
+                        _ => format::count_noun(count, "service"),
                     };
                     canvas.draw_text(
                         area,

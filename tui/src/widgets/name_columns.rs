@@ -60,7 +60,11 @@ impl NameColumn {
                 Self::Group { width: names.groups.width_within(share(4)) }
             }
             ("WHERE", _) if names.has_long_nodes() => Self::Single { label: node, extra: "2 on ".len() },
-            ("SUBJECT" | "OF", _) | ("KEY", RowKind::Place(Place::Silences)) if names.has_long_names() => {
+            ("SUBJECT", _)
+            | ("DATA", RowKind::Place(Place::Backups))
+            | ("KEY", RowKind::Place(Place::Silences))
+                if names.has_long_names() =>
+            {
                 Self::Phrase { width: (service + "/10".len()).max("node ".len() + node) }
             }
             ("TARGET", _) if names.has_long_names() => {

@@ -1,5 +1,6 @@
 //! The pane right of the board on a wide screen: tall graphs of the selection, why it is as it is, and its live output.
 
+use quorate_paint::chart::ChartUnit;
 use quorate_paint::format;
 use quorate_paint::graph::{self, LoadGraph, LoadKind};
 use quorate_paint::surface::{indent_area, split_left, split_top};
@@ -11,6 +12,7 @@ use ratatui::text::Line;
 use crate::app::App;
 use crate::canvas::Canvas;
 use crate::folds::ServiceFold;
+use crate::graphs::release_effects::list_effects;
 use crate::rows::instances::is_quiet_helper;
 use crate::rows::{CellContext, RowSubject, level_glyph, level_role, nodes};
 use crate::selection_text::{self, Sentences};
@@ -155,7 +157,11 @@ fn draw_fold(canvas: &mut Canvas<'_>, area: Rect, app: &App, fold: &ServiceFold,
     let mut lines = Vec::new();
     push_section(&mut lines, canvas.theme, usize::from(inner.width), "", &sentences);
     canvas.draw_cut_lines(inner, &lines, 0);
-    let rest = split_top(inner, lines.len().min(1_000) as u16).1;
+    let rest = split_top(inner, lines.len().min(1_000) as u16 + 1).1;
+    let (rest, below) = split_top(rest, fold.services.len().min(1_000) as u16 + 2);
+    if fold.group().is_some() {
+        draw_releases(canvas, below, app);
+    }
     let inner = indent_area(canvas.draw_rule(rest, "SERVICES", &fold.services.len().to_string(), false), 2);
     for (row, service) in (0..inner.height).zip(&fold.services) {
         let level = service.verdict.level;
@@ -173,6 +179,31 @@ fn draw_fold(canvas: &mut Canvas<'_>, area: Rect, app: &App, fold: &ServiceFold,
                 TextRole::Dim,
             ),
         ];
+        canvas.draw_line(inner, row, &Line::from(spans));
+    }
+}
+
+/// Lists the releases in the charts of the selection, each with what it did to the response time.
+fn draw_releases(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
+    let Some(set) = app.shown_charts() else { return };
+    let effects = list_effects(set);
+    if effects.is_empty() || area.height < 2 {
+        return;
+    }
+    let glyphs = canvas.glyphs();
+    let inner = indent_area(canvas.draw_rule(area, "RELEASES", set.window.span.label(), false), 2);
+    for (row, effect) in (0..inner.height).zip(effects) {
+        let (label, label_role) = set.label_mark(effect.mark, glyphs);
+        let (verdict, role) = effect.judge().describe();
+        let mut spans = vec![
+            canvas.styled_span(format!("{label:<5} "), label_role),
+            canvas.styled_span(format!("{verdict:<14}"), role),
+        ];
+        if let Some((before, after)) = effect.before.p95_ms.zip(effect.after.p95_ms) {
+            let [before, after] = [before, after].map(|ms| ChartUnit::Milliseconds.format_value(ms));
+            spans.push(canvas.styled_span("p95 ", TextRole::Dim));
+            spans.push(canvas.styled_span(format!("{before:>6} {} {after}", glyphs.arrow), TextRole::Base));
+        }
         canvas.draw_line(inner, row, &Line::from(spans));
     }
 }

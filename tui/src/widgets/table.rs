@@ -90,7 +90,12 @@ pub(crate) fn draw(
         }
         return;
     }
-    let tall = row_height(table.id.row_kind(), area.width).min(area.height);
+    // With rows to spare, a second line is better than a reason that is cut off.
+    let has_spare_lines = table.id == TableId::Countdowns
+        && area.width < WIDE_COUNTDOWN_WIDTH
+        && usize::from(area.height) > 2 * table.rows.len();
+    let wanted_height = if has_spare_lines { 2 } else { row_height(table.id.row_kind(), area.width) };
+    let tall = wanted_height.min(area.height);
     // On the home screen these rows are plain without their titles, so a small pane spends no row on those.
     let is_plain = matches!(table.id, TableId::Changes | TableId::Timeline | TableId::Running);
     let has_spare_row = table.id == TableId::Running && usize::from(area.height) > table.rows.len();
@@ -101,7 +106,7 @@ pub(crate) fn draw(
     let cells_of = |row: &TableRow| (0..columns).map(|column| row.cell(column, ctx)).collect();
     let drawn: Vec<usize> = visible.clone().map(|at| table.find_drawn_row(at, visible.start)).collect();
     let cells: Vec<Vec<Cell>> = drawn.iter().map(|at| &table.rows[*at]).map(cells_of).collect();
-    let layout = lay_out_columns(table, &cells, canvas.labels.names, area.width);
+    let layout = lay_out_columns(table, &cells, canvas.labels.names, area.width, wanted_height);
     draw_header(canvas, top, &layout, table);
     for (row, at) in drawn.into_iter().enumerate() {
         canvas.rows_built += 1;
@@ -138,6 +143,7 @@ fn lay_out_columns(
     cells: &[Vec<Cell>],
     names: &ClusterNames,
     width: u16,
+    lines_in_row: u16,
 ) -> ColumnLayout {
     let kind = table.id.row_kind();
     let room = width.saturating_sub(GUTTER);
@@ -166,7 +172,7 @@ fn lay_out_columns(
         }
         cells.iter().map(|row| row[column].text.width().min(widest) as u16).max().unwrap_or(0)
     };
-    if row_height(kind, width) == 2 {
+    if lines_in_row == 2 {
         // The second line shows the remaining columns.
         heads.truncate(5);
         heads[4].width = 0;

@@ -26,13 +26,15 @@ fn show_home(view: &ClusterView, width: u16, height: u16) -> String {
 fn home_answers_the_questions_of_the_morning_at_every_size() {
     for (width, height) in SIZES {
         let screen = show_home(&morning(), width, height);
-        assert_has_row(&screen, &["Since yesterday: 2 releases, no incident."]);
-        assert_has_row(&screen, &["shop", "HIGH", "3/3", "41, 2 h", "34/s", "%", "5 h", "◆ running", "4 s"]);
+        assert_has_row(&screen, &["Since yesterday: 2 deploys, no incident."]);
+        assert_has_row(&screen, &["shop", "HIGH", "3/3", "41, 2 h", "21/s", "%", "5 h", "◆ running", "4 s"]);
         assert_has_row(&screen, &["wiki", "7, 6 d", "1/s", "none"]);
         assert_has_row(&screen, &["db", "2, 30 d", "replica", "★ primary"]);
         assert_has_row(&screen, &["disk", "48%", "71%", "19 d", "35%"]);
         assert_has_row(&screen, &["if it dies", "16 s"]);
         assert_has_row(&screen, &["shop: https://shop.example, certificate for 61 days"]);
+        assert_has_row(&screen, &["shop runs on app-01"]);
+        assert_has_row(&screen, &["shop: release 41 is done"]);
         assert_eq!(screen.contains("requests, 24 h"), width > 80, "{screen}");
         insta::assert_snapshot!(format!("home_{width}x{height}"), screen);
     }
@@ -73,6 +75,15 @@ fn requests_that_fail_now_stand_out() {
 }
 
 #[test]
+fn the_projects_of_a_small_cluster_begin_open() {
+    let mut view = morning();
+    for name in ["front", "front-issuer"] {
+        view.services.remove(&fixtures::service_name(name));
+    }
+    assert_has_row(&Keys::over(view, 120, 35).screen(), &["▾ shop"]);
+}
+
+#[test]
 fn the_issuer_has_a_row_only_in_trouble() {
     let mut view = morning();
     assert!(!show_home(&view, 120, 35).contains("issuer"));
@@ -85,7 +96,7 @@ fn plain_lines_have_the_facts_of_the_morning() {
     let view = morning();
     let query = OutlookQuery { services: view.services.keys().cloned().collect(), ..OutlookQuery::default() };
     let text = plain_text("home", &view, &fixtures::outlook(&view, &query));
-    assert_has_row(&text, &["shop-web", "release 41, 2 h ago", "34/s", "0.1%", "backup 5 h ago", "61 days"]);
+    assert_has_row(&text, &["shop-web", "release 41, 2 h ago", "21/s", "0.1%", "backup 5 h ago", "61 days"]);
     assert_has_row(&text, &["wiki-web", "backup none"]);
     assert_has_row(&text, &["app-02", "71%, full in 19 d"]);
 }

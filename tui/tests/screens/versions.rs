@@ -131,3 +131,18 @@ fn the_editor_undoes_a_word_at_a_time() {
     let mut cockpit = Keys::over(fixtures::healthy(), 120, 40);
     assert!(cockpit.all(&["d", "type:# one two", "ctrl-z"]).screen().contains("# one name: hello"));
 }
+
+#[test]
+fn a_long_list_shows_only_what_changed() {
+    use quorate_paint::format::shorten_changed_lists;
+    let old = "[/usr/bin/server, serve, --port, 80, --quiet]";
+    assert_eq!(
+        shorten_changed_lists(old, &old.replace("80", "81")),
+        ["[..., --port, 80, ...]", "[..., --port, 81, ...]"]
+    );
+    assert_eq!(
+        shorten_changed_lists(old, &old.replace(']', ", -v]")),
+        ["[..., --quiet]", "[..., --quiet, -v]"]
+    );
+    assert_eq!(shorten_changed_lists("[a, b, c]", "[a, b, d]"), ["[a, b, c]", "[a, b, d]"]);
+}
