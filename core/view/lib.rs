@@ -75,6 +75,7 @@ mod project_releases;
 mod project_sources;
 mod quorum_status;
 mod relations;
+mod release_history;
 mod release_model;
 mod releases;
 mod repeats;
@@ -177,6 +178,7 @@ pub use quorate_state::plan_report::{
 };
 pub use quorate_state::{MigrationPhase, RolloutStage, TIMELINE_STEP};
 pub use relations::RelationsView;
+pub use release_history::{RecalledMembers, recall_members};
 pub use release_model::{ProjectReleaseView, ReleaseFailureView};
 pub use releases::{UpgradeStatus, upgrade_status};
 pub use rollouts::{RollbackView, RolloutView, VersionView, has_canaries};

@@ -9,6 +9,7 @@ use quorate_proto::{FieldChange, ListReleasesRequest, ListReleasesResponse};
 use quorate_state::{
     CandidateRelease, Release, ReleaseFate, ReleaseMember, ReleaseMembers, ReleaseTurn, State,
 };
+use quorate_view::recall_members;
 
 use crate::deploy::{added_service, compare_services, removed_service};
 
@@ -26,7 +27,9 @@ pub(super) fn list_releases(
     let deployed = candidate.map_or(current, |candidate| candidate.number);
     let find_members = |number: u64| {
         let number = if number == 0 { deployed } else { number };
-        let members = state.find_release(&project, number).map(|release| &release.members);
+        let members = state
+            .find_release(&project, number)
+            .map(|release| recall_members(state, &project, release, release.at).members);
         members.filter(|members| !members.is_empty()).ok_or_else(|| {
             ApiError::not_found(
                 format!("release {number} of {project} is not remembered"),
@@ -47,8 +50,14 @@ pub(super) fn list_releases(
         let mut item = describe_release(number, release);
         let before =
             state.releases_of(&project).find(|(other, it)| *other < number && it.fate == ReleaseFate::Done);
-        if let Some((_, before)) = before.filter(|_| !request.brief) {
-            item.changes = compare_members(&before.members, &release.members);
+        if !request.brief {
+            let own = recall_members(state, &project, release, release.at);
+            if let Some((_, before)) = before {
+                let replaced = recall_members(state, &project, before, release.at);
+                item.changes = compare_members(&replaced.members, &own.members);
+            }
+            item.later_changes = compare_members(&own.members, &release.members);
+            item.may_include_later_changes = own.may_include_later_changes;
         }
         response.items.push(item);
     }
@@ -61,11 +70,12 @@ pub(super) fn list_releases(
         response.stable_names = names.map(|(host, it)| (it.service.to_string(), host.clone())).collect();
     }
     if let Some(number) = request.show {
-        let texts = find_members(number)?.values().map(|member| mask_for_caller(member).to_yaml());
+        let members = find_members(number)?;
+        let texts = members.values().map(|member| mask_for_caller(member).to_yaml());
         response.spec = Vec::from_iter(texts).join("---\n");
     }
     if let Some(from) = request.diff_from {
-        response.changes = compare_members(find_members(from)?, find_members(request.diff_to)?);
+        response.changes = compare_members(&find_members(from)?, &find_members(request.diff_to)?);
     }
     Ok(response)
 }
@@ -105,7 +115,7 @@ fn describe_release(number: u64, release: &Release) -> proto::ProjectRelease {
         restores: release.restores,
         failure: failure.map(|it| it.because.clone()),
         failed_service: failure.and_then(|it| it.service.as_ref()).map(ToString::to_string),
-        changes: Vec::new(),
+        ..Default::default()
     }
 }
 

@@ -72,6 +72,7 @@ fn read_release(list: &ListReleasesResponse, release: &ProjectRelease) -> Listed
     let changes: Vec<FieldChange> = release.changes.iter().map(without_variable_values).collect();
     let restores = release.restores.map(|number| format!("back to {number}: ")).unwrap_or_default();
     let summaries = summarize_release(&list.project, &changes);
+    let later = note_later_changes(&list.project, release);
     ListedRelease {
         number: release.number,
         fate: match release.fate() {
@@ -89,9 +90,27 @@ fn read_release(list: &ListReleasesResponse, release: &ProjectRelease) -> Listed
         restores: release.restores,
         failure: release.failure.clone(),
         failed_service: release.failed_service.as_ref().and_then(|service| service.parse().ok()),
-        summaries: summaries.iter().map(|summary| format!("{restores}{summary}")).collect(),
+        summaries: summaries
+            .iter()
+            .zip(later)
+            .map(|(summary, later)| format!("{restores}{summary} {later}").trim().to_owned())
+            .collect(),
         members: list_members(list, release),
     }
+}
+
+/// Returns a long and a short note on what was changed while the release was current.
+fn note_later_changes(project: &str, release: &ProjectRelease) -> [String; 2] {
+    let changes = Vec::from_iter(release.later_changes.iter().map(without_variable_values));
+    summarize_release(project, &changes).map(|summary| {
+        if !changes.is_empty() {
+            format!("(changed later: {summary})")
+        } else if release.may_include_later_changes {
+            "(may include later changes)".to_owned()
+        } else {
+            String::new()
+        }
+    })
 }
 
 fn list_members(list: &ListReleasesResponse, release: &ProjectRelease) -> Vec<ReleasedService> {
@@ -214,8 +233,9 @@ mod tests {
             by_hand: false,
         }));
         let described = Vec::from_iter(changes.iter().map(describe_by_name));
-        let items = vec![ProjectRelease { changes, ..Default::default() }];
+        let items = vec![ProjectRelease { later_changes: changes.clone(), changes, ..Default::default() }];
         let list = read_list(&ListReleasesResponse { items, ..Default::default() });
+        assert!(list.items[0].summaries[1].ends_with("(changed later: shop-web)"), "{list:?}");
         let file = compare_files(&old.to_yaml(), &new.to_yaml());
         assert_eq!(file[0], FileDiffLine::Heading("shop-web".to_owned()));
         for shown in [format!("{described:?}"), format!("{list:?}"), format!("{file:?}")] {

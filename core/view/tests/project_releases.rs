@@ -4,7 +4,7 @@ use quorate_model::level::FeatureLevel;
 use quorate_state::command::{ReleaseOrder, ReleaseStep};
 
 use super::*;
-use crate::{ViewBuilder, find_alerts};
+use crate::{ViewBuilder, find_alerts, recall_members};
 
 /// Release 2 changes `web` and `worker`, and adds `mail`, which waits for `web`.
 fn begin_release() -> Scene {
@@ -85,4 +85,29 @@ fn a_held_release_is_one_alert_and_every_member_advises_the_rollback_of_the_proj
         assert_eq!(text.matches("has failed and is held").count(), 1, "{text}");
         assert!(text.contains("quorate rollback shop"), "{text}");
     }
+}
+
+#[test]
+fn a_release_is_recalled_without_the_scaling_that_followed_it() {
+    let mut s = Scene::new(&["n1", "n2", "n3"]);
+    s.state.level = FeatureLevel::NEWEST;
+    s.deploy("web", "group: shop");
+    let web = slot("web/0").service;
+    let order = Box::new(ReleaseOrder::new("shop".parse().unwrap()));
+    let project = order.project.clone();
+    let text = "{name: web, group: shop, spec: {command: [new]}}";
+    let specs = vec![Arc::new(parse_service(text, &SpecDefaults::default()).unwrap())];
+    s.ok(Command::Scale { service: web.clone(), replicas: 2 });
+    s.state.services.update(&web, |service| service.versions[1].at = WallMs(1));
+    s.state.services.update(&web, |service| service.versions[0].at = WallMs(2));
+    s.ok(Command::DeployRelease { specs, order });
+    let recall = |state: &State, moment| {
+        let first = state.find_release(&project, 1).unwrap();
+        let recalled = recall_members(state, &project, first, moment);
+        (recalled.members[&web].spec.replicas, recalled.may_include_later_changes)
+    };
+    assert_eq!(recall(&s.state, WallMs(1)), (1, false));
+    assert_eq!(recall(&s.state, AT), (2, false));
+    s.state.services.update(&web, |service| service.versions.truncate(2));
+    assert_eq!(recall(&s.state, WallMs(1)), (2, true));
 }

@@ -66,6 +66,8 @@ fn release_json(release: &ProjectRelease) -> Value {
         "restores": release.restores,
         "failure": release.failure,
         "changes": Vec::from_iter(release.changes.iter().map(change_json)),
+        "later_changes": Vec::from_iter(release.later_changes.iter().map(change_json)),
+        "may_include_later_changes": release.may_include_later_changes,
     })
 }
 
@@ -88,6 +90,12 @@ fn format_releases(list: &ListReleasesResponse) -> String {
             release.commit.clone().unwrap_or_default(),
             restores + &summarize_changes(&list.project, &release.changes),
         ]);
+        for line in change_lines(&word_changes(&list.project, &release.later_changes)) {
+            notes.push_str(&format!("changed after release {}: {line}\n", release.number));
+        }
+        if release.may_include_later_changes {
+            notes.push_str(&format!("release {} may include later changes\n", release.number));
+        }
         if let Some(because) = &release.failure {
             notes.push_str(&format!("release {}: {because}\n", release.number));
         }
