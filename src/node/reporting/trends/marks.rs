@@ -25,7 +25,8 @@ pub(super) async fn mark_deploys(context: &NodeContext) {
 fn list_marks(state: &State, since: WallMs) -> Vec<TrendMark> {
     let mut marks = Vec::new();
     for ((project, number), release) in state.releases.iter().filter(|(_, release)| release.at >= since) {
-        let has_failed = release.failure.is_some();
+        // A release that an operator gave up has a reason too, but no service that failed.
+        let has_failed = release.failure.as_ref().is_some_and(|failure| failure.service.is_some());
         marks.push(TrendMark {
             at: release.at,
             services: release.members.keys().cloned().collect(),
@@ -44,4 +45,31 @@ fn list_marks(state: &State, since: WallMs) -> Vec<TrendMark> {
         }
     }
     marks
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_state::{Release, ReleaseFailure, ReleaseFate, ReleaseMembers};
+
+    use super::*;
+
+    #[test]
+    fn a_release_that_an_operator_took_back_has_not_failed() {
+        for (service, expected) in [(None, false), (Some("web".parse().unwrap()), true)] {
+            let mut state = State::default();
+            let release = Release {
+                at: WallMs(1),
+                by: String::new(),
+                commit: None,
+                restores: None,
+                members: ReleaseMembers::new(),
+                fate: ReleaseFate::TakenBack,
+                failure: Some(ReleaseFailure { service, because: String::new() }),
+                changed: state.revision,
+            };
+            state.releases.insert(("shop".parse().unwrap(), 2), release);
+            let marks = list_marks(&state, WallMs(0));
+            assert_eq!(matches!(marks[0].kind, TrendMarkKind::Release { has_failed: true, .. }), expected);
+        }
+    }
 }
