@@ -4,7 +4,7 @@
 //! They come from State and the reports, and not from a view, which a node keeps current only while it is watched.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::certificates::CertificateState;
 use quorate_model::event_kinds::DeployCause;
@@ -32,7 +32,7 @@ pub struct MorningFacts {
     pub services: BTreeMap<ServiceName, ServiceMorning>,
     /// The requested nodes, or all nodes if there are at most 32. Lost nodes are left out.
     pub disks: BTreeMap<NodeId, DiskMorning>,
-    /// The remembered releases of projects and deploys of other services that began in the last 24 hours.
+    /// The remembered releases of projects and updates of other services that began in the last 24 hours.
     pub releases_in_day: u32,
 }
 
@@ -157,10 +157,14 @@ fn count_recent_releases(state: &State, now: WallMs) -> u32 {
         .filter(|service| service.spec.origin.address_of.is_none())
         .flat_map(|service| service.versions.iter().take_while(move |version| now < version.at + DAY))
         .filter(|version| {
-            version.cause == DeployCause::Deploy && state.project_of(&version.spec.name).is_none()
+            version.cause == DeployCause::Deploy
+                && version.version.0 > 1
+                && state.project_of(&version.spec.name).is_none()
         });
+    // The services of one file are deployed at the same moment, and count once.
+    let moments = BTreeSet::from_iter(deploys.map(|version| version.at));
     let releases = state.releases.values().filter(|release| now < release.at + DAY);
-    u32::try_from(deploys.count() + releases.count()).unwrap_or(u32::MAX)
+    u32::try_from(moments.len() + releases.count()).unwrap_or(u32::MAX)
 }
 
 fn judge_backups(state: &State, owner: &ServiceName, now: WallMs) -> BackupStanding {

@@ -21,7 +21,7 @@ impl Scene {
 }
 
 #[test]
-fn a_lone_service_shows_its_version_and_counts_as_a_release_for_a_day() {
+fn a_lone_service_shows_its_version_and_its_update_counts_as_a_release_for_a_day() {
     let mut scene = Scene::new(&["n1"]);
     scene.deploy("web", "");
     let released_at = Some(WallMs(AT.0 - 9_000));
@@ -29,6 +29,13 @@ fn a_lone_service_shows_its_version_and_counts_as_a_release_for_a_day() {
         scene.morning_of("web"),
         ServiceMorning { release: 1, released_at, ..ServiceMorning::default() }
     );
+    scene.deploy("api", "");
+    assert_eq!(scene.morning().releases_in_day, 0);
+    let specs = ["api", "web"].map(|name| {
+        let text = format!("{{name: {name}, spec: {{command: [new]}}}}");
+        Arc::new(parse_service(&text, &SpecDefaults::default()).unwrap())
+    });
+    scene.ok(Command::DeployServices { specs: specs.to_vec() });
     assert_eq!(scene.morning().releases_in_day, 1);
     scene.at = AT + Millis(24 * HOUR_MS);
     assert_eq!(scene.morning().releases_in_day, 0);
