@@ -38,8 +38,8 @@ fn excludes_folder(spec: &ServiceSpec, folder: &str) -> bool {
     spec.state.backup.as_ref().is_some_and(|policy| policy.exclude.iter().any(|path| path == folder))
 }
 
-fn excluded_by_file() -> DataCover {
-    DataCover::because(CoverStatus::Excluded, "the file says so")
+fn excluded_by(key: &str) -> DataCover {
+    DataCover::because(CoverStatus::Excluded, format!("{key} in the deployed file").as_str())
 }
 
 /// A command that merely succeeds is a common placeholder.
@@ -73,7 +73,7 @@ fn plan_backup(state: &State, spec: &ServiceSpec) -> DataCover {
             CoverStatus::Unmanaged,
             "PostgreSQL archives its WAL, but Quorate does not know whether that archive has a base backup",
         ),
-        None if spec.state.declines_backup => excluded_by_file(),
+        None if spec.state.declines_backup => excluded_by("backup: false"),
         None if spec.job.is_some() => unavailable("a job outside a stack gets no backups"),
         None if spec.is_on_every_node() => unavailable("a service on every node gets no backups"),
         None if spec.has_primary() && spec.database.is_none() => {
@@ -120,7 +120,7 @@ fn declare_volume(
 ) -> DeclaredData {
     let mut data = declare_in_state(state, &service.spec, DataKind::Volume, folder);
     if excludes_folder(&service.spec, folder) {
-        data.backup = excluded_by_file();
+        data.backup = excluded_by("backup.exclude");
     }
     // A volume that has left the file stays in the state folder, and so in the backups.
     let has_left = !has_volume(&service.spec);
@@ -203,14 +203,15 @@ fn declare_mount(state: &State, service: &ServiceRecord, mount: &Mount) -> Optio
     let backup = match judge(spec) {
         HostMountCover::NoData => return None,
         HostMountCover::BackedUp(_) => plan_backup(state, spec),
-        HostMountCover::Excluded => excluded_by_file(),
-        HostMountCover::LeftOut(_) if is_shared || spec.state.declines_backup => excluded_by_file(),
+        HostMountCover::Excluded => excluded_by("backup.exclude"),
+        HostMountCover::LeftOut(_) if spec.state.declines_backup => excluded_by("backup: false"),
+        HostMountCover::LeftOut(_) if is_shared => excluded_by("state.shared"),
         HostMountCover::LeftOut(omission) => explain_omission(state, spec, omission),
     };
     let reason = "only state folders and their volumes are copied";
     // A Compose file gets copies beside such a mount only with --any-node, which says that every node has the same.
     let standby = if is_shared {
-        excluded_by_file()
+        excluded_by("state.shared")
     } else if spec.state.standby.is_some() && !is_of_project(spec) {
         DataCover::because(CoverStatus::LeftOut, reason).with_remedy(MOVE_OR_SHARE)
     } else {
