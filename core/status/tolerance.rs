@@ -1,7 +1,7 @@
 //! Says whether the cluster would survive the loss of any one node. It never says so while a forecast is missing or
 //! outdated.
 
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::units::Millis;
 use quorate_view::{ClusterView, DataFate, FailoverTrigger, LostInstance, MemberFate, NodeLoss, Outlook};
 
@@ -45,7 +45,7 @@ pub fn describe_tolerance(outlook: &Outlook, view: &ClusterView) -> Option<Fitte
     }
     Some(match (unbounded, longest) {
         (Some((node, instance)), _) => {
-            let name = service_of(&instance.slot);
+            let name = name_owner(instance);
             let what = if instance.data == Some(DataFate::Empty) { "its data" } else { "writes" };
             forms![
                 "Any one node may die, but without {node}, {name} could lose {what}.",
@@ -54,7 +54,7 @@ pub fn describe_tolerance(outlook: &Outlook, view: &ClusterView) -> Option<Fitte
             ]
         }
         (None, Some((span, instance))) if span.0 > 0 => {
-            let name = service_of(&instance.slot);
+            let name = name_owner(instance);
             let span = format_span(span);
             // The forecast assumes that a fence device answers at once, so its figure is no bound.
             let (bound, opening) = if instance.after == FailoverTrigger::Fencing {
@@ -76,6 +76,11 @@ pub fn describe_tolerance(outlook: &Outlook, view: &ClusterView) -> Option<Fitte
 /// True if the loss of a node costs the quorum, or leaves an instance down.
 pub(crate) fn is_fatal(loss: &NodeLoss) -> bool {
     loss.costs_quorum || loss.instances.first().is_some_and(|worst| !worst.is_replaced())
+}
+
+/// The instance's service, or its project if the instance holds the volumes of one.
+fn name_owner(instance: &LostInstance) -> &str {
+    ServiceName::find_stack_in(&instance.slot).unwrap_or(service_of(&instance.slot))
 }
 
 fn may_lose_writes(instance: &LostInstance) -> bool {
@@ -109,7 +114,7 @@ fn describe_harm(loss: &NodeLoss) -> String {
     match loss.instances.first().filter(|_| !loss.costs_quorum) {
         None => "the quorum would be lost".to_owned(),
         Some(worst) => {
-            let slot = &worst.slot;
+            let slot = ServiceName::find_stack_in(&worst.slot).unwrap_or(&worst.slot);
             match &worst.to {
                 _ if worst.data == Some(DataFate::Waits) && worst.member.is_none() => {
                     format!("{slot} would wait for its data")

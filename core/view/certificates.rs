@@ -67,7 +67,13 @@ pub(super) fn add_to_verdict(
     if !worst.state.is_trouble() && absent_issuer.is_none() {
         return;
     }
-    verdict.sentence = format!("{}; {}", verdict.sentence, describe_certificate(worst));
+    // The cause of the warning comes first, because a narrow screen shows only the start.
+    let trouble = describe_certificate(worst);
+    verdict.sentence = if verdict.level < Severity::Warning {
+        format!("{trouble}; {}", verdict.sentence)
+    } else {
+        format!("{}; {trouble}", verdict.sentence)
+    };
     if report.troubled > 1 {
         let others = format_count(report.troubled - 1, "more name needs", "more names need");
         verdict.sentence = format!("{}; {others} a new certificate", verdict.sentence);

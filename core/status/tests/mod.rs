@@ -306,6 +306,11 @@ fn wording_any_node_may_die_only_if_every_forecast_is_current_and_harmless() {
     assert!(judge(&outlook).starts_with("Checking"));
     outlook.losses.insert(node(&view, 5), forecast(DataFate::Waits));
     assert_eq!(judge(&outlook), "Do not lose n5: files/0 would wait for its data.");
+    let mut of_stack = outlook.clone();
+    let mut loss = forecast(DataFate::Waits);
+    Arc::make_mut(&mut loss).instances[0].slot = "album.stack/0".to_owned();
+    of_stack.losses.insert(node(&view, 5), loss);
+    assert_eq!(judge(&of_stack), "Do not lose n5: album would wait for its data.");
     outlook.losses.insert(node(&view, 3), forecast(DataFate::Waits));
     assert_eq!(
         judge(&outlook),

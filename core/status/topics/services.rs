@@ -12,7 +12,7 @@ use quorate_view::{
 use super::hosts::word_remedy;
 use crate::choice_table::find_lead_outcome;
 use crate::damage::Damage;
-use crate::fitted_text::{FittedText, forms};
+use crate::fitted_text::{FittedText, NARROWEST_LINE, cut_to_width, forms};
 use crate::narrator::{Narrator, StatusLines};
 use crate::outcomes::word_choice_loss;
 use crate::phrases::{capitalize, count_noun, format_share, format_span, name_some, pick, quote_text};
@@ -320,6 +320,7 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
     } else if let Some(data) = data().find(|data| data.find_unaccepted_loss().is_some() && !is_down) {
         word_displaced_data(narrator, data)
     } else {
+        let mut start = None;
         let (plain, cost) = match service.verdict.word {
             VerdictWord::Exposed => {
                 ("lacks a recent standby copy", forms!["If its node died now, it could lose more writes."])
@@ -346,6 +347,14 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
             _ if !is_down && find_problem(ProblemKind::UnfitStandby).is_some() => {
                 ("could not fail over", forms!["It runs, but would stay down if its node died."])
             }
+            _ if service.spec.health.certificate_port.is_some()
+                && service.replicas.healthy >= service.replicas.wanted =>
+            {
+                // The count of healthy instances explains nothing here, and an issuer's error fits on no line.
+                let whole = format!("{name}: {}.", quote_text(&service.verdict.sentence));
+                start = Some(cut_to_width(&whole, NARROWEST_LINE));
+                ("needs attention", word_health(service))
+            }
             _ => (if is_down { "does not run" } else { "needs attention" }, word_health(service)),
         };
         let sentence = quote_text(&service.verdict.sentence);
@@ -354,7 +363,10 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
         let why = worst.map(word_remedy).unwrap_or_default().or(advise_asking_why(narrator, name));
         narrator.lines(
             state,
-            forms!["{name}: {sentence}."].or(cause).or(forms!["{name} {plain}.", "A service {plain}."]),
+            forms!["{name}: {sentence}."]
+                .or(cause)
+                .or(FittedText::new(start))
+                .or(forms!["{name} {plain}.", "A service {plain}."]),
             cost,
             why,
         )

@@ -46,6 +46,8 @@ fn a_host_that_cannot_get_the_certificates_of_the_others_degrades_the_front() {
     assert!(!is_degraded(&s));
     report_certificate(&mut s, "front/0", "n1", CertificateState::Valid { until: WallMs(AT.0 * 2) });
     assert!(is_degraded(&s));
+    let sentence = s.view(None).services[&slot("front/0").service].verdict.sentence.clone();
+    assert!(sentence.starts_with("shop.example is waiting for its certificate"), "{sentence}");
     s.runs("issuer/0", "n3", InstancePhase::Running, Health::Healthy);
     assert!(!is_degraded(&s));
 }
