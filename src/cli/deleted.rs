@@ -1,6 +1,7 @@
 //! `quorate delete` and `quorate deleted`, which lists the data of deleted services and the state folders that were put
 //! aside.
 
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
@@ -117,6 +118,24 @@ fn select_described(
     Ok(batch)
 }
 
+/// Names the configurations that only the deleted services use. They are not erased, because a secret may hold the only
+/// copy of a password that a backup needs.
+fn describe_left_configs<'a>(
+    specs: impl Iterator<Item = &'a ServiceSpec>,
+    deleted: &[ServiceName],
+) -> Option<String> {
+    let mut left = BTreeSet::new();
+    let mut used = BTreeSet::new();
+    for spec in specs {
+        let names = if deleted.contains(&spec.name) { &mut left } else { &mut used };
+        names.extend(spec.assets.stored_configs().map(|config| config.name.as_str()));
+    }
+    let names = Vec::from_iter(left.difference(&used).copied()).join(", ");
+    (!names.is_empty()).then(|| {
+        format!("these configurations and secrets are kept: {names}; `quorate config delete NAME` erases one")
+    })
+}
+
 async fn delete_several(
     client: &mut ApiClient,
     verb: BatchVerb,
@@ -150,7 +169,9 @@ async fn delete_several(
         names.iter().filter(|name| !is_covered(name)).try_for_each(|name| confirm_purge(&view, name))?;
     }
     let mut answer = batch.check_and_submit(client).await?;
-    if !args.purge {
+    if args.purge {
+        answer.notes.extend(describe_left_configs(view.list_specs(), &names));
+    } else {
         answer.notes.extend(names.iter().filter_map(|name| describe_deletion(&view, name)));
     }
     let data = if args.purge { " with all their data" } else { "" };
@@ -343,4 +364,20 @@ fn deleted_table(view: &ClusterView, filter: &str) -> String {
         filter,
         "nothing is kept: no service with data was deleted recently, and no folder was put aside",
     ) + &hint.unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service_files::ServiceText;
+
+    #[test]
+    fn a_purge_names_the_configurations_that_nothing_else_uses() {
+        let text = "name: a\nspec: {image: a}\nconfigs: [{name: own, as: env}, {name: shared, as: env}]\n---\n\
+                    name: b\nspec: {image: b}\nconfigs: [{name: shared, as: env}]\n";
+        let specs = ServiceText::from(text.to_owned()).parse().unwrap().0;
+        let describe = |name: &str| describe_left_configs(specs.iter(), &[name.parse().unwrap()]);
+        assert!(describe("a").unwrap().contains("kept: own;"));
+        assert_eq!(describe("b"), None);
+    }
 }

@@ -476,10 +476,11 @@ pub(super) async fn plan_deploy(client: &mut ApiClient, args: FileArgs) -> Resul
     };
     leftovers.extend_plan(&mut plan);
     with_cockpit(|call| {
-        call.deploy.changes = match &call.deploy.project {
+        let changes = match &call.deploy.project {
             Some(project) => change_lines(&word_changes(project.as_str(), &plan.changes)),
             None => change_lines(&plan.changes),
         };
+        call.deploy.changes.extend(changes);
     });
     let deletes = !leftovers.pruned.names.is_empty();
     print_plan(client.output, &plan, (!has_changes && !deletes).then_some("nothing changes"))?;

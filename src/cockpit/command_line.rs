@@ -62,6 +62,8 @@ pub struct DeployExchange {
     /// The folder in which a text was translated.
     pub folder: Option<String>,
     pub changes: Vec<String>,
+    /// Says which changes of others an edit would overwrite.
+    pub conflicts: Vec<String>,
     pub is_release: bool,
     /// True if a note asks something of the operator.
     pub must_be_read: bool,

@@ -18,6 +18,8 @@ use crate::programs::{EditorFolder, run_editor};
 use crate::view_stream::AttachedNode;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
+/// A draft that is too long to be stored is kept, so that the operator can shorten it.
+const MAX_DRAFT_BYTES: usize = 256 * MAX_CONFIG_BYTES;
 
 /// The result of the last edit that changed something.
 static DRAFT: Mutex<Option<File>> = Mutex::new(None);
@@ -42,6 +44,13 @@ fn trim_single_line(bytes: &[u8]) -> &[u8] {
     bytes.strip_suffix(b"\n").filter(|line| !line.contains(&b'\n')).unwrap_or(bytes)
 }
 
+fn read_draft(file: impl Read) -> anyhow::Result<Vec<u8>> {
+    let mut draft = Vec::new();
+    file.take(MAX_DRAFT_BYTES as u64 + 1).read_to_end(&mut draft)?;
+    ensure!(draft.len() <= MAX_DRAFT_BYTES, "a configuration can have at most {MAX_CONFIG_BYTES} bytes");
+    Ok(draft)
+}
+
 /// Returns a path at which this process can read the new content, or `None` if nothing was changed.
 pub(super) async fn edit_config(
     attached: &AttachedNode,
@@ -60,9 +69,7 @@ pub(super) async fn edit_config(
     let path = folder.0.join(name.as_str());
     fs::write(&path, &before)?;
     run_editor(&path).await?;
-    let mut edited = Vec::new();
-    File::open(&path)?.take(MAX_CONFIG_BYTES as u64 + 1).read_to_end(&mut edited)?;
-    ensure!(edited.len() <= MAX_CONFIG_BYTES, "a configuration can have at most {MAX_CONFIG_BYTES} bytes");
+    let edited = read_draft(File::open(&path)?)?;
     let content = if edit.is_secret { trim_single_line(&edited) } else { edited.as_slice() };
     if content == before.as_slice() && edit.resumed_from.is_none() {
         return Ok(None);
@@ -81,5 +88,12 @@ mod tests {
     fn only_a_single_line_loses_its_line_break() {
         assert_eq!(trim_single_line(b"password\n"), b"password");
         assert_eq!(trim_single_line(b"A=1\nB=2\n"), b"A=1\nB=2\n");
+    }
+
+    #[test]
+    fn a_draft_over_the_limit_of_a_configuration_is_kept_whole() {
+        let long = vec![b'x'; 2 * MAX_CONFIG_BYTES];
+        assert_eq!(read_draft(long.as_slice()).unwrap().len(), long.len());
+        assert!(read_draft(std::io::repeat(b'x')).is_err());
     }
 }

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::command_line::{CockpitCall, HandedInput, ProjectEdit, run_call};
-use crate::plan_preview::plan_to_preview;
+use crate::plan_preview::deploy_to_preview;
 use crate::programs::within_timeout;
 use crate::project_source::ProjectSource;
 use crate::view_stream::AttachedNode;
@@ -195,6 +195,7 @@ async fn prepare_call(
                     "{name} was changed after this edit began; `quorate configs {name}` shows by whom. Open the variables again"
                 );
             }
+            call.deploy.changes.extend(released.describe_changed_variables(&file.path, &file.text));
             let edited = released.with_edit(&file.path, &file.text);
             let stored_variables = file.stored_version.map(|version| (version, file.text));
             call.deploy.input =
@@ -211,10 +212,11 @@ async fn plan_deploy(attached: &AttachedNode, order: DeployOrder) -> anyhow::Res
     let (outcome, mut call) = ended.context("the plan took too long")??;
     let Some(plan) = call.plan.take().filter(|_| outcome.is_ok()) else { bail!("{}", call.text().trim()) };
     Ok(DeployPreview {
-        plan: plan_to_preview(plan),
+        plan: deploy_to_preview(plan),
         project: call.deploy.project,
         folder: call.deploy.folder,
         changes: call.deploy.changes,
+        conflicts: call.deploy.conflicts,
         notes: call.notes,
     })
 }

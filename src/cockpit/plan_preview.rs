@@ -25,6 +25,16 @@ pub(super) fn plan_to_preview_with_changes(plan: PlanResponse, rolled_back: Opti
     preview
 }
 
+/// Like [`plan_to_preview`], but warns first of the services that somebody has stopped and that the deploy starts.
+pub(super) fn deploy_to_preview(mut plan: PlanResponse) -> PlanPreview {
+    let started = plan.changes.iter().filter(|change| change.path == "stopped");
+    let mut notes = Vec::from_iter(
+        started.map(|change| format!("{} is stopped, and this deploy will start it", change.service)),
+    );
+    notes.append(&mut plan.notes);
+    plan_to_preview(PlanResponse { notes, ..plan })
+}
+
 /// Converts a plan for the editor and the dialogs: warnings first, then actions. A move is one line instead of three.
 pub(super) fn plan_to_preview(mut plan: PlanResponse) -> PlanPreview {
     let meaning = plan.meaning.take().unwrap_or_else(|| read_old_meaning(&plan));
@@ -37,7 +47,10 @@ pub(super) fn plan_to_preview(mut plan: PlanResponse) -> PlanPreview {
         // The times of a new job are information, and must not make the operator confirm twice.
         let level = if meaning.informing_notes.contains(note) { Severity::Notice } else { Severity::Warning };
         // A note may hold the differences between two files.
-        note.lines().for_each(|line| add(level, line));
+        for line in note.lines() {
+            let is_context = line.starts_with([' ', '@']);
+            add(if is_context { Severity::Notice } else { level }, line);
+        }
     }
     if !plan.tolerance.is_empty() {
         add(if meaning.lowers_tolerance { Severity::Warning } else { Severity::Ok }, &plan.tolerance);
@@ -233,5 +246,17 @@ mod tests {
             levels,
             [Severity::Ok, Severity::Ok, Severity::Critical, Severity::Warning, Severity::Warning]
         );
+    }
+
+    #[test]
+    fn the_start_of_a_stopped_service_warns_and_the_context_of_a_diff_does_not() {
+        let mut plan = PlanResponse { notes: vec![" same\n+new".to_owned()], ..PlanResponse::default() };
+        plan.changes.resize_with(1, Default::default);
+        plan.changes[0].service.push_str("work");
+        plan.changes[0].path.push_str("stopped");
+        let lines = deploy_to_preview(plan).lines;
+        assert_eq!(lines[0].text, "work is stopped, and this deploy will start it");
+        let levels = Vec::from_iter(lines.iter().map(|line| line.level));
+        assert_eq!(levels, [Severity::Warning, Severity::Notice, Severity::Warning]);
     }
 }

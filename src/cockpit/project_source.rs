@@ -39,6 +39,8 @@ pub struct ProjectSource {
     pub listings: BTreeMap<String, Result<Vec<String>, String>>,
     /// The paths for which the project's stored variables stood in.
     pub stored: BTreeSet<String>,
+    /// For each configuration, the version that was made from these files; 0 until it is stored.
+    pub config_versions: BTreeMap<String, u64>,
 }
 
 /// The options of the translation that do not come from the cluster.
@@ -76,6 +78,21 @@ impl ProjectSource {
                 || self.mounted_folders.get(path) == Some(&Ok(true)))
     }
 
+    /// Names the variables that a new text of this file changes. Their values may be secret.
+    pub(crate) fn describe_changed_variables(&self, path: &str, text: &str) -> Option<String> {
+        let old = self.find_text(path).filter(|_| self.variable_files.iter().any(|file| file == path))?;
+        let before = EnvSyntax::Dotenv.parse(old.text.as_bytes()).ok()?;
+        let after = EnvSyntax::Dotenv.parse(text.as_bytes()).ok()?;
+        let removed = before.keys().filter(|name| !after.contains_key(*name));
+        let mut changes = Vec::from_iter(removed.map(|name| format!("{name} (removed)")));
+        changes.extend(after.iter().filter_map(|(name, value)| match before.get(name) {
+            Some(old) => (old != value).then(|| format!("{name} (changed)")),
+            None => Some(format!("{name} (new)")),
+        }));
+        let file = path.rsplit('/').next()?;
+        (!changes.is_empty()).then(|| format!("{file}: {}", changes.join(", ")))
+    }
+
     /// Returns the source with one file replaced.
     #[must_use]
     pub fn with_edit(&self, path: &str, text: &str) -> Self {
@@ -103,5 +120,13 @@ mod tests {
         source.options.variables = ["TAG", "MODE"].map(|name| (name.to_owned(), "x".to_owned())).into();
         let edited = source.with_edit("/a/.env", "TAG=1\nMODE=fast\n");
         assert_eq!(Vec::from_iter(edited.options.variables.into_keys()), ["TAG"]);
+    }
+
+    #[test]
+    fn changed_variables_are_named_without_their_values() {
+        let mut source = ProjectSource { variable_files: vec!["/a/.env".to_owned()], ..Default::default() };
+        source.set_text("/a/.env", "TAG=1\r\nMODE=slow\r\nOLD=1\r\n".to_owned());
+        let line = source.describe_changed_variables("/a/.env", "TAG=1\nMODE=fast\nP=a$b\n");
+        assert_eq!(line.unwrap(), ".env: OLD (removed), MODE (changed), P (new)");
     }
 }

@@ -102,6 +102,8 @@ pub struct DeployPreview {
     /// The folder in which a pasted file was translated.
     pub folder: Option<String>,
     pub changes: Vec<String>,
+    /// Says which changes of others the deploy would overwrite.
+    pub conflicts: Vec<String>,
     pub notes: Vec<String>,
 }
 

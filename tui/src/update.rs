@@ -118,7 +118,15 @@ fn finish_request(app: &mut App, id: u64, outcome: Result<String, String>) {
             app.show_notice(Severity::Ok, format!("accepted: {what}   $ {shell_line}"));
         }
         Ok(text) => app.show_notice(Severity::Ok, format!("{what}: {text}   $ {shell_line}")),
-        Err(why) => app.show_notice(Severity::Critical, format!("not done: {what}: {why}")),
+        Err(why) => {
+            let why = why.trim_start_matches("error: ");
+            let text = format!("not done: {what}: {why}");
+            let is_cut = text.contains('\n') || text.chars().count() + 4 > usize::from(app.size.0);
+            if is_cut && app.popups.is_empty() {
+                app.show_failure("NOT DONE", &format!("{what}\n{why}"));
+            }
+            app.show_notice(Severity::Critical, text);
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate_cockpit::change_words::shorten_member;
+use quorate_cockpit::command_line::with_cockpit;
 use quorate_host::local_discovery::shown_notes_file;
 use quorate_import::{Imported, ImportedConfig};
 use quorate_model::ids::GroupName;
@@ -212,7 +213,8 @@ impl ImportedDeploy {
             files.options.restriction = None;
             (imported, notes) = judged?;
         }
-        let kept_configs = files.keep_unedited(&mut imported)?;
+        let unedited = files.keep_unedited(&mut imported)?;
+        files.record_configs(&imported);
         if !is_here && edited_node.is_none() && imported.assumes_local_node() {
             // One of the notes names the paths, and says why each of them is not shipped.
             print_notes(&notes);
@@ -248,7 +250,8 @@ impl ImportedDeploy {
         let mut remarks = imported.notes.iter();
         notes.retain(|note| match remarks.next() {
             Some(remark) => {
-                shown.admit((&remark.detail.field, &remark.detail.message)) || remark.is_about_data
+                (shown.admit((&remark.detail.field, &remark.detail.message)) || remark.is_about_data)
+                    && !unedited.has_remark(remark)
             }
             None => shown.admit(note),
         });
@@ -293,6 +296,8 @@ impl ImportedDeploy {
         }
         let stored = write_call!(client, ConfigServiceClient::list_configs, ConfigName::default())?.items;
         check_config_users(&imported, &stored, &fetched.view)?;
+        with_cockpit(|call| call.deploy.conflicts = files.list_conflicts(&imported, &stored));
+        let kept_configs = unedited.configs;
         let names = imported.configs.iter().map(|config| config.name.clone());
         let new_configs = Vec::from_iter(names.filter(|name| stored.iter().all(|it| it.name != *name)));
         // Without `--prune`, the notes have named the services that stay.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_cockpit::command_line::{HandedInput, ProjectEdit, with_cockpit};
 use quorate_cockpit::project_source::ProjectSource;
 use quorate_import::{
-    BuildChoice, BuildRequest, ForeignFormat, ImportOptions, Imported, InputFile, find_pinned_node,
+    BuildChoice, BuildRequest, ForeignFormat, ImportOptions, Imported, InputFile, Remark, find_pinned_node,
     import_files,
 };
 use quorate_model::asset::MAX_CONFIG_BYTES;
@@ -14,7 +14,7 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::spec::ServiceSpec;
 use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
-use quorate_proto::{PutConfigRequest, WriteOptions};
+use quorate_proto::{ConfigName, ConfigVersion, PutConfigRequest, WriteOptions};
 use quorate_view::{ClusterView, SOURCE_PREFIX};
 
 use super::host::{find_compose_file, make_absolute};
@@ -25,6 +25,23 @@ use crate::releases::fetch::fetch_releases;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const DEPLOY_THE_FOLDER: &str = "make this change in the project's folder, and deploy that";
+
+/// What an edit leaves as it was released.
+#[derive(Debug, Default)]
+pub(super) struct UneditedParts {
+    /// The configurations that keep their deployed versions, as `NAME@VERSION`.
+    pub configs: Vec<String>,
+    remarks: Vec<Remark>,
+}
+
+impl UneditedParts {
+    /// A remark that has only moved to another line is the same.
+    pub fn has_remark(&self, remark: &Remark) -> bool {
+        self.remarks
+            .iter()
+            .any(|old| old.detail.field == remark.detail.field && old.detail.message == remark.detail.message)
+    }
+}
 
 fn list_compose_files(source: &ProjectSource) -> Vec<InputFile> {
     let read =
@@ -94,10 +111,11 @@ impl ForeignFiles {
         view.list_specs().filter(|spec| is_member(spec, project)).find_map(find_pinned_node)
     }
 
-    /// Takes the builds, files and folders that an edit leaves alone out of the deploy. Returns the configurations that
-    /// keep their deployed versions, as `NAME@VERSION`.
-    pub(super) fn keep_unedited(&self, imported: &mut Imported) -> Result<Vec<String>, ApiError> {
-        let Some(ProjectEdit { released, .. }) = self.edit.as_deref() else { return Ok(Vec::new()) };
+    /// Takes the builds, files and folders that an edit leaves alone out of the deploy.
+    pub(super) fn keep_unedited(&self, imported: &mut Imported) -> Result<UneditedParts, ApiError> {
+        let Some(ProjectEdit { released, edited, .. }) = self.edit.as_deref() else {
+            return Ok(UneditedParts::default());
+        };
         let variables = released.options.variables.clone();
         let options = ImportOptions { variables, ..ImportOptions::clone(&self.options) };
         let host = SourceHost::new(released, None);
@@ -132,7 +150,44 @@ impl ForeignFiles {
                 None => imported.configs.push(config),
             }
         }
-        Ok(kept)
+        // One remark covers every stray `$` of a file, so an old one must not hide a new one.
+        let mut remarks = before.notes;
+        remarks.retain(|Remark { file, .. }| {
+            !released.variable_files.contains(file) || released.find_text(file) == edited.find_text(file)
+        });
+        Ok(UneditedParts { configs: kept, remarks })
+    }
+
+    /// Names the configurations that an edit replaces although their deployed content did not come from its files.
+    pub(super) fn list_conflicts(&self, imported: &Imported, stored: &[ConfigVersion]) -> Vec<String> {
+        let Some(ProjectEdit { released, .. }) = self.edit.as_deref() else { return Vec::new() };
+        let members = self.options.deployed.iter().filter(|spec| is_member(spec, &released.project));
+        let uses = Vec::from_iter(members.flat_map(|spec| spec.assets.stored_configs()));
+        let conflicts = imported.configs.iter().filter_map(|config| {
+            let name = config.name.as_str();
+            let known = *released.config_versions.get(name)?;
+            let deployed =
+                uses.iter().filter(|used| used.name.as_str() == name).map(|used| used.version).max()?;
+            let version = stored.iter().find(|it| it.name == name && it.version == deployed);
+            let by = version.map_or("Somebody", |it| it.by.as_str());
+            (deployed != known).then(|| {
+                format!(
+                    "{by} stored version {deployed} of {name}, which the editor does not show. \
+                     This edit will overwrite it. To keep it, store your change with \
+                     `quorate config put {name} -f FILE`."
+                )
+            })
+        });
+        conflicts.collect()
+    }
+
+    /// Marks the configurations that this deploy makes from the files. The others keep their recorded versions.
+    pub(super) fn record_configs(&mut self, imported: &Imported) {
+        let Some(source) = &mut self.source else { return };
+        if let Some(edit) = &self.edit {
+            source.config_versions.clone_from(&edit.released.config_versions);
+        }
+        source.config_versions.extend(imported.configs.iter().map(|config| (config.name.clone(), 0)));
     }
 
     /// Stores what an accepted deploy was translated from. `release` is 0 if the deploy changed nothing.
@@ -158,6 +213,13 @@ impl ForeignFiles {
             let Ok(list) = fetch_releases(client, project).await else { return };
             source.release = list.candidate.as_ref().map_or(list.current, |candidate| candidate.number);
         }
+        if source.config_versions.values().any(|version| *version == 0) {
+            for stored in list_newest_configs(client).await.unwrap_or_default() {
+                if let Some(version) = source.config_versions.get_mut(&stored.name).filter(|it| **it == 0) {
+                    *version = stored.version;
+                }
+            }
+        }
         let bytes = serde_json::to_vec(&source).unwrap_or_default();
         let why = if bytes.len() > MAX_CONFIG_BYTES {
             format!("its Compose files and variables have more than {} KiB", MAX_CONFIG_BYTES >> 10)
@@ -172,6 +234,11 @@ impl ForeignFiles {
             warn(format!("this release cannot be edited in the cockpit: {why}"));
         }
     }
+}
+
+async fn list_newest_configs(client: &mut ApiClient) -> Option<Vec<ConfigVersion>> {
+    let list = async { write_call!(client, ConfigServiceClient::list_configs, ConfigName::default()) };
+    Some(tokio::time::timeout(STORE_TIMEOUT, list).await.ok()?.ok()?.items)
 }
 
 async fn put_secret(
@@ -197,7 +264,7 @@ mod tests {
                            volumes: ['./site.conf:/etc/site.conf:ro']\n";
 
     /// Releases the project, deletes its folder, and translates an edit of one file.
-    fn edit_release(name: &str, text: &str) -> Result<(Imported, Vec<String>), ApiError> {
+    fn edit_release(name: &str, text: &str) -> Result<(Imported, UneditedParts, ForeignFiles), ApiError> {
         let folder = tempfile::tempdir().unwrap();
         let files = [
             ("compose.yaml", PROJECT),
@@ -216,23 +283,24 @@ mod tests {
             .options
             .built_images
             .insert("web".to_owned(), "localhost/quorate-build/shop/web:abc".to_owned());
-        let deployed = first.translate("n1".to_owned())?.0.services;
+        let deployed = first.translate("n1".to_owned())?.0;
+        first.record_configs(&deployed);
         let released = *first.source.unwrap();
         let edited = released.with_edit(folder.path().join(name).to_str().unwrap(), text);
         drop(folder);
         let mut second =
             args.take_edit(Box::new(ProjectEdit { released, edited, stored_variables: None }))?;
-        second.options.deployed = deployed;
+        second.options.deployed = deployed.services;
         let mut imported = second.translate("n1".to_owned())?.0;
         let kept = second.keep_unedited(&mut imported)?;
-        Ok((imported, kept))
+        Ok((imported, kept, second))
     }
 
     #[test]
     fn an_edit_of_a_variable_keeps_the_built_image_and_the_mounted_file_without_the_folder() {
-        let (imported, kept) = edit_release(".env", "SPEED=fast\n").unwrap();
+        let (imported, kept, _) = edit_release(".env", "SPEED=fast\n").unwrap();
         assert!(imported.text.contains("shop/web:abc") && imported.builds.is_empty(), "{}", imported.text);
-        assert_eq!(kept, ["shop-site.conf@0"]);
+        assert_eq!(kept.configs, ["shop-site.conf@0"]);
         assert_eq!(imported.configs.len(), 1);
         assert_eq!(imported.configs[0].bytes, b"SPEED=fast\n");
     }
@@ -240,7 +308,7 @@ mod tests {
     #[test]
     fn an_edit_that_needs_a_build_is_refused() {
         let text = PROJECT.replace(": .\n", ": {context: ., target: test}\n");
-        assert_eq!(edit_release("compose.yaml", &text).unwrap_err().code, ErrorCode::Rejected);
+        assert_eq!(edit_release("compose.yaml", &text).map(drop).unwrap_err().code, ErrorCode::Rejected);
     }
 
     #[test]
@@ -251,5 +319,24 @@ mod tests {
         assert!(paste().is_err());
         std::fs::write(folder.path().join("compose.yaml"), "").unwrap();
         assert!(paste().is_ok());
+    }
+
+    #[test]
+    fn an_edit_conflicts_only_with_a_newer_version_of_what_it_replaces() {
+        let (imported, _, mut files) = edit_release(".env", "SPEED=fast\n").unwrap();
+        assert!(files.list_conflicts(&imported, &[]).is_empty());
+        for used in files.options.deployed.iter_mut().flat_map(|spec| &mut spec.assets.configs) {
+            used.version = 4;
+        }
+        let conflicts = files.list_conflicts(&imported, &[]);
+        assert!(matches!(&conflicts[..], [only] if only.contains("version 4 of shop-env")), "{conflicts:?}");
+    }
+
+    #[test]
+    fn only_the_remarks_that_an_edit_causes_are_new() {
+        for (text, count) in [("SPEED=fast\n", 0), ("SPEED=a$not_set\n", 1)] {
+            let (imported, kept, _) = edit_release(".env", text).unwrap();
+            assert_eq!(imported.notes.iter().filter(|remark| !kept.has_remark(remark)).count(), count);
+        }
     }
 }

@@ -124,5 +124,10 @@ pub(crate) fn ask_restore(app: &mut App, instance: &str, backup: &DataBackupView
     let mut dialog =
         Dialog::new(format!("RESTORE {name}"), Confirmation::TypeName, Chord::ENTER, vec![action]);
     dialog.name_to_type = name.to_owned();
-    ask_confirmation(app, dialog.with_section("DATA", notes), &[instance.to_owned()], &undo);
+    // The list of backups shows the progress.
+    go_to_screen(app, ScreenId::Place(Place::Backups));
+    ask_confirmation(app, dialog, &[instance.to_owned()], &undo);
+    if let Some(Popup::Dialog(dialog)) = app.popups.last_mut() {
+        dialog.sections.insert(0, ("DATA".to_owned(), notes));
+    }
 }

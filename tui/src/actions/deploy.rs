@@ -26,7 +26,9 @@ fn build_dialog(app: &App, what: String, order: DeployOrder, by: Chord) -> Dialo
             let words = [path].into_iter().chain(options).map(|word| quote_word(word));
             format!("quorate deploy {}", Vec::from_iter(words).join(" "))
         }
-        DeployInput::Text { .. } | DeployInput::Edit(_) => "quorate deploy -f FILE".to_owned(),
+        // No command edits the files of a release.
+        DeployInput::Edit(_) => String::new(),
+        DeployInput::Text { .. } => "quorate deploy -f FILE".to_owned(),
     };
     let undo = app.keymap.fill_keys("{rollback} goes back to what ran before; {delete} deletes what is new");
     let action = ConfirmedAction::Deploy { what: what.clone(), shell_line, order: Box::new(order) };
@@ -89,7 +91,7 @@ pub(crate) fn build_editor_dialog(app: &App, editor: &Editor, by: Chord) -> Dial
 pub(crate) fn receive_preview(app: &mut App, id: u64, outcome: Result<DeployPreview, String>) {
     let is_asking = |popup: &mut Popup| matches!(popup, Popup::Dialog(dialog) if dialog.plan_id == Some(id));
     let Some(Popup::Dialog(mut dialog)) = app.popups.pop_if(is_asking) else { return };
-    let DeployPreview { plan, project, folder, changes, notes } = match outcome {
+    let DeployPreview { plan, project, folder, changes, conflicts, notes } = match outcome {
         Ok(preview) => preview,
         Err(why) => return app.show_failure("CANNOT BE DEPLOYED", &why),
     };
@@ -97,19 +99,35 @@ pub(crate) fn receive_preview(app: &mut App, id: u64, outcome: Result<DeployPrev
         dialog.is_confirmed_early = false;
         dialog.needs_second_confirmation = true;
     }
-    if let Some(project) = project {
+    if let Some(project) = &project {
         dialog.title = format!("DEPLOY {project}");
     }
     let at = dialog.sections.iter().position(|(heading, _)| heading == "WILL BE DONE").unwrap_or(0);
     if let Some((folder, (_, items))) = folder.zip(dialog.sections.get_mut(at)) {
         items.push((format!("as if it lay in {}", format::clean(&folder)), TextRole::Base));
     }
-    for (heading, lines, role) in
-        [("NOTES", notes, TextRole::Notice), ("CHANGES", changes, TextRole::Warning)]
-    {
+    // The notes on an edit are about what was just typed, so no plan may push them off the screen.
+    let is_edit = match &dialog.actions[..] {
+        [ConfirmedAction::Deploy { order, .. }] => matches!(order.input, DeployInput::Edit(_)),
+        _ => false,
+    };
+    let (notes_at, notes_role) = if is_edit {
+        (at, TextRole::Warning)
+    } else {
+        (at + 1 + usize::from(!changes.is_empty()), TextRole::Notice)
+    };
+    if let Some(project) = project.filter(|_| !conflicts.is_empty()) {
+        dialog.confirmation = Confirmation::TypeName;
+        dialog.name_to_type = project.to_string();
+    }
+    for (place, heading, lines, role) in [
+        (at + 1, "CHANGES", changes, TextRole::Warning),
+        (notes_at, "NOTES", notes, notes_role),
+        (0, "CONFLICT", conflicts, TextRole::Critical),
+    ] {
         if !lines.is_empty() {
             let items = lines.iter().map(|line| (format::clean(line.trim_start_matches("note: ")), role));
-            dialog.sections.insert(at + 1, (heading.to_owned(), items.collect()));
+            dialog.sections.insert(place, (heading.to_owned(), items.collect()));
         }
     }
     dialog.plan = Some(Ok(plan));

@@ -63,6 +63,7 @@ impl Editor {
         defaults: &SpecDefaults,
         theme: &Theme,
     ) -> Editor {
+        let text = text.trim_start_matches('\u{feff}');
         let mut area = TextArea::new(text.lines().map(str::to_owned).collect());
         area.set_max_histories(200);
         area.set_tab_length(2);
@@ -100,7 +101,7 @@ impl Editor {
     }
 
     pub fn paste(&mut self, text: &str, now_ms: u64, defaults: &SpecDefaults) {
-        let text: String = text.replace("\r\n", "\n").replace('\r', "\n");
+        let text: String = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
         if self.text().len() + text.len() <= MAX_BYTES {
             if self.is_replaced_by(&text, defaults) {
                 self.area.select_all();

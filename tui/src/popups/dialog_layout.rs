@@ -101,12 +101,14 @@ fn section_lines(app: &App, dialog: &Dialog, width: usize) -> Vec<Line<'static>>
             } else {
                 summary = plan;
             }
+            summary.sort_by_key(|(_, role)| *role != TextRole::Critical);
             push_labelled(&mut lines, app, width, "PLAN", &summary);
         }
     }
     let commands =
         dialog.actions.iter().filter_map(|action| action.to_shell_line(dialog.reason.text().trim()));
-    let commands: Vec<_> = commands.map(|line| (line, TextRole::Accent)).collect();
+    let commands: Vec<_> =
+        commands.filter(|line| !line.is_empty()).map(|line| (line, TextRole::Accent)).collect();
     push_labelled(&mut lines, app, width, "IN A SHELL", &commands);
     push_labelled(&mut lines, app, width, "STEPS", &later_steps);
     lines

@@ -55,6 +55,11 @@ pub(crate) fn on_key(app: &mut App, mut editor: Box<Editor>, key: KeyEvent) -> V
             choose_path(app, editor);
             return Vec::new();
         }
+        KeyCode::Char('e') if ctrl && editor.files.iter().skip(1).any(|file| file.has_variables) => {
+            let skipped = editor.files.iter().skip(1).take_while(|file| !file.has_variables).count();
+            open_file(app, editor, skipped + 1);
+            return Vec::new();
+        }
         KeyCode::Char('n') if ctrl => editor.jump_to_error(),
         _ => {
             editor.discard_armed = false;
@@ -72,13 +77,17 @@ pub(crate) fn on_key(app: &mut App, mut editor: Box<Editor>, key: KeyEvent) -> V
 /// Says what ctrl-t does in this editor.
 fn name_path_key(editor: &Editor) -> Option<&'static str> {
     match &editor.base {
-        Some(_) => (editor.files.len() > 1).then_some("next file"),
+        Some(_) => (editor.files.len() > 1).then_some(if editor.has_changes() {
+            "next file, once deployed"
+        } else {
+            "next file"
+        }),
         None if editor.is_foreign => Some("chooses the folder"),
         None => (!editor.has_changes()).then_some("deploys a file or folder"),
     }
 }
 
-fn choose_path(app: &mut App, mut editor: Box<Editor>) {
+fn choose_path(app: &mut App, editor: Box<Editor>) {
     if editor.files.is_empty() {
         let typed = if editor.is_foreign { "folder " } else { "deploy " };
         let palette = build_palette(app, TextInput::with_text(typed));
@@ -86,11 +95,17 @@ fn choose_path(app: &mut App, mut editor: Box<Editor>) {
             app.popups.push(Popup::Editor(editor));
         }
         app.popups.push(Popup::Palette(palette));
-    } else if editor.has_changes() {
+    } else {
+        open_file(app, editor, 1);
+    }
+}
+
+fn open_file(app: &mut App, mut editor: Box<Editor>, index: usize) {
+    if editor.has_changes() {
         app.show_notice(Severity::Warning, "deploy or undo the changes to this file first");
         app.popups.push(Popup::Editor(editor));
     } else {
-        editor.files.rotate_left(1);
+        editor.files.rotate_left(index);
         edit_first_file(app, std::mem::take(&mut editor.files), editor.base.take());
     }
 }

@@ -6,7 +6,7 @@ use quorate_paint::placement::{largest_area, place_box};
 use quorate_paint::theme::TextRole;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
-use unicode_width::UnicodeWidthChar;
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use crate::app::App;
 use crate::canvas::Canvas;
@@ -51,8 +51,12 @@ fn list_rows(output: &Output, screen_width: u16) -> Vec<(String, TextRole)> {
         for c in format::clean(&line.replace('\t', "    ")).chars() {
             used += c.width().unwrap_or(0);
             if used > width {
-                rows.push((std::mem::take(&mut row), role));
-                used = c.width().unwrap_or(0);
+                // The begun word moves to the next row, unless it is very long.
+                let start =
+                    row.rfind(' ').map(|at| at + 1).filter(|at| c != ' ' && row.len() - at < width / 2);
+                let word = row.split_off(start.unwrap_or(row.len()));
+                rows.push((std::mem::replace(&mut row, word), role));
+                used = row.width() + c.width().unwrap_or(0);
             }
             row.push(c);
         }

@@ -129,3 +129,17 @@ fn incidents_and_backups_always_have_a_tab_and_fencing_while_it_is_open() {
         assert_has_row(&cockpit.press("8").screen(), &["1 home", "8 fencing", "0 jobs"]);
     }
 }
+
+#[test]
+fn a_restore_warns_first_and_its_outcome_can_be_read_whole_over_the_backups() {
+    let text = format!("{}instead of the end\nsecond line", "word ".repeat(14));
+    for outcome in [Ok(text.clone()), Err(text)] {
+        let mut cockpit = Keys::over(with_backups(), 80, 24);
+        let screen = cockpit.all(&[":", "type:restore orders-db", "enter", "1"]).screen();
+        assert!(screen.find("will lack").unwrap() < screen.find("PLAN").unwrap(), "{screen}");
+        let (id, _) = take_run(cockpit.all(&["type:orders-db/0", "ctrl-x"]));
+        cockpit.take(Msg::CommandResult { id, outcome });
+        assert_shows(&cockpit, &["instead of the end", "second line"]);
+        assert_has_row(&cockpit.press("esc").screen(), &["orders-db/0", "5 h"]);
+    }
+}

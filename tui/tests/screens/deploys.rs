@@ -36,6 +36,10 @@ fn send(cockpit: &mut Keys, news: DeployNews) {
 
 /// Answers the open dialog, and returns what it would deploy.
 fn answer_plan(cockpit: &mut Keys) -> DeployOrder {
+    answer_with_conflicts(cockpit, Vec::new())
+}
+
+fn answer_with_conflicts(cockpit: &mut Keys, conflicts: Vec<String>) -> DeployOrder {
     let Some(DeployRequest::Plan { id, order }) = take_request(cockpit) else {
         panic!("{}", cockpit.screen())
     };
@@ -44,6 +48,7 @@ fn answer_plan(cockpit: &mut Keys) -> DeployOrder {
         project: "blog".parse().ok(),
         folder: Some("/srv/blog".to_owned()),
         changes: vec!["db: image 15 -> 16".to_owned()],
+        conflicts,
         notes: vec!["note: tty is dropped".to_owned()],
     };
     send(cockpit, DeployNews::Planned { id, outcome: Ok(preview) });
@@ -67,7 +72,7 @@ fn a_path_is_completed_and_takes_options() {
 #[test]
 fn a_pasted_file_shows_its_folder_and_its_progress_and_outlasts_a_failure() {
     let mut cockpit = Keys::over(healthy(), 120, 40);
-    cockpit.press("d").take(Msg::Paste("services:\r\n  db: {image: db:$V}".into()));
+    cockpit.press("d").take(Msg::Paste("\u{feff}services:\r\n  db: {image: db:$V}".into()));
     let order = answer_plan(cockpit.all(&["ctrl-t", "type:/srv/blog", "enter", "ctrl-s"]));
     let text = "services:\n  db: {image: db:$V}\n".to_owned();
     assert_eq!(order.input, DeployInput::Text { text, folder: "/srv/blog".to_owned() });
@@ -107,7 +112,7 @@ fn an_edit_names_a_later_deploy_and_is_not_confirmed_by_y() {
 }
 
 #[test]
-fn the_files_of_a_project_open_only_for_an_admin() {
+fn the_files_of_a_project_open_only_for_an_admin_and_a_conflict_needs_the_typed_name() {
     let mut cockpit = Keys::over(with_real_names(&healthy()), 120, 36);
     let keys = [":", "type:variables wiki", "enter"];
     let Some(DeployRequest::Open { id, project }) = take_request(cockpit.all(&keys)) else {
@@ -126,7 +131,14 @@ fn the_files_of_a_project_open_only_for_an_admin() {
     send(&mut cockpit, DeployNews::Opened { id, outcome: Ok(files.into()) });
     assert_shown(&cockpit, &["EDIT wiki: .env of release 7", "SPEED=slow"]);
     assert_shown(cockpit.press("ctrl-t"), &["compose.yaml of release 7", "services: {}"]);
-    cockpit.press("esc").take(Msg::Role(Role::Operator));
+    assert_shown(cockpit.press("ctrl-e"), &["SPEED=slow"]);
+    answer_with_conflicts(cockpit.press("ctrl-s"), vec!["maria stored version 4".to_owned()]);
+    assert_shown(&cockpit, &["CONFLICT", "maria stored version 4", "to arm"]);
+    let screen = cockpit.screen();
+    assert!(screen.find("tty is dropped").unwrap() < screen.find("WILL BE DONE").unwrap(), "{screen}");
+    assert!(!screen.contains("IN A SHELL"), "{screen}");
+    assert_eq!(take_request(cockpit.press("y")), None);
+    cockpit.all(&["esc", "esc"]).take(Msg::Role(Role::Operator));
     assert_eq!(take_request(cockpit.all(&keys)), None);
     assert_shown(&cockpit, &["only an admin"]);
 }
