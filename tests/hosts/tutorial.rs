@@ -1,7 +1,5 @@
-//! Follows docs/tutorial.md as its reader does, from an ordinary account that has sudo. The Compose stack then loses
-//! all its hosts, and comes back by one section of docs/backups.md.
-//!
-//! The first line of a block of commands names its hosts, and a comment after a command is what that command prints.
+//! Types the lines of `tutorial.md`, which lies beside this file, on three hosts from an ordinary account that has sudo.
+//! The Compose stack then loses one host, loses all of them, and comes back with the same certificate.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,14 +11,11 @@ use quorate_rig::wait::{await_some, await_within};
 use super::fleet::{DATA_DIR, Fleet, HOSTS};
 use super::host::{Host, SHARED};
 use crate::partition::authority::{directory_url, run_outside, start_authority};
-use crate::partition::postgres::PROGRAMS;
 
-const PAGE: &str = include_str!("../../docs/tutorial.md");
+const PAGE: &str = include_str!("tutorial.md");
 const COMPOSE_PART: &str = "\n## A Compose stack";
-const BACKUPS_PAGE: &str = include_str!("../../docs/backups.md");
 const RECOVERY_PART: &str = "\n## After all hosts are lost\n";
 const REBUILD_TIME: Duration = Duration::from_secs(180);
-const REBOOT: &str = "sudo systemctl reboot";
 
 /// Makes the reader's account, and what Debian's installer and the package of sudo would have written.
 const PREPARE_HOST: &str = r#"
@@ -57,7 +52,6 @@ docker load <"$0/busybox.tar"
 struct TypedLine<'a> {
     at: usize,
     command: &'a str,
-    printed: Option<&'a str>,
 }
 
 fn list_blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
@@ -72,12 +66,7 @@ fn list_lines(page: &str) -> Vec<TypedLine<'_>> {
         let hosts = Vec::from_iter((0..HOSTS).filter(|at| head.contains(&format!("n{}", at + 1))));
         assert!(head.starts_with("# on ") && !hosts.is_empty(), "this block names no host: {block}");
         for at in hosts {
-            // These hosts have no ufw. `tests/long.sh site tutorial` types its lines too.
-            let lines = lines.lines().filter(|line| !line.contains(" ufw "));
-            typed.extend(lines.map(|line| match line.split_once(" # ") {
-                Some((command, printed)) => TypedLine { at, command: command.trim(), printed: Some(printed) },
-                None => TypedLine { at, command: line, printed: None },
-            }));
+            typed.extend(lines.lines().map(|command| TypedLine { at, command }));
         }
     }
     typed
@@ -112,35 +101,19 @@ fn prepare_for_compose(fleet: &Fleet) {
     }
 }
 
-fn follow(fleet: &mut Fleet, lines: &[TypedLine<'_>]) {
+fn follow(fleet: &Fleet, lines: &[TypedLine<'_>]) {
     let mut join = String::new();
-    let mut off = None;
     for line in lines {
-        if off == Some(line.at) {
-            off = None;
-            fleet.boot(&[line.at]);
-            fleet.await_nodes();
-        }
         let command = match line.command {
             "sudo quorate join TOKEN" => join.as_str(),
             // The hosts reach no archive. They have the programs of this machine instead.
             apt if apt.starts_with("sudo apt ") && apt.ends_with(".deb") => "sudo dpkg -i quorate_*.deb",
-            apt if apt.starts_with("sudo apt ") => continue,
             command => command,
         };
         println!("{}$ {command}", fleet.hosts[line.at].name);
         let outcome = type_line(&fleet.hosts[line.at], command);
-        // The shutdown may end the command that asked for it.
-        if line.command == REBOOT {
-            fleet.hosts[line.at].await_off();
-            off = Some(line.at);
-            continue;
-        }
         let said = outcome.unwrap_or_else(|said| panic!("{said}"));
         println!("{said}");
-        if let Some(printed) = line.printed {
-            assert_eq!(said.trim(), printed);
-        }
         if let Some(printed) = said.lines().map(str::trim).find(|said| said.starts_with("sudo quorate join "))
         {
             printed.clone_into(&mut join);
@@ -150,18 +123,6 @@ fn follow(fleet: &mut Fleet, lines: &[TypedLine<'_>]) {
         let said = type_line(&fleet.hosts[0], forgetful).unwrap_err();
         assert!(said.contains("with sudo"), "{said}");
     }
-}
-
-#[test]
-fn the_tutorial_leads_from_empty_hosts_to_an_application_that_outlives_a_reboot() {
-    let page = PAGE.split_once(COMPOSE_PART).unwrap().0;
-    let lines = list_lines(page);
-    let files = list_blocks(page, "yaml");
-    assert_eq!(files.len(), 1, "the first part has one service file");
-    let after_reboot = lines.iter().skip_while(|line| line.command != REBOOT);
-    assert!(after_reboot.filter_map(|line| line.printed).any(|printed| printed == "visit 2"));
-    require("postgres", Path::new(PROGRAMS).join("postgres").exists());
-    follow(&mut prepare_hosts(&[("web.yaml", files[0])]), &lines);
 }
 
 /// Cuts the power of the stack's host, and checks that the page stays the same. Returns that host.
@@ -186,9 +147,9 @@ fn outlive_host(fleet: &mut Fleet, curl: &str) -> usize {
     home
 }
 
-/// Returns the rest of a page after this heading, with the lab's repository and authority.
-fn adapt_to_lab(page: &str, heading: &str) -> String {
-    let part = page.split_once(heading).unwrap().1;
+/// Returns the rest of the page after this heading, with the lab's repository and authority.
+fn adapt_to_lab(heading: &str) -> String {
+    let part = PAGE.split_once(heading).unwrap().1;
     let part = part.replace("s3:https://s3.example.org/shop", &format!("{SHARED}/backups"));
     part.replace("recipe caddy", &format!("recipe caddy --acme-ca {}", directory_url()))
 }
@@ -241,12 +202,11 @@ fn provoke_port_conflict(fleet: &Fleet) {
 
 #[test]
 fn thirteen_lines_lead_to_a_compose_stack_and_bring_it_back_after_all_hosts_are_wiped() {
-    let page = shorten_intervals(&adapt_to_lab(PAGE, COMPOSE_PART));
+    let page = shorten_intervals(&adapt_to_lab(COMPOSE_PART));
     let lines = list_lines(&page);
     let first_look = lines.iter().position(|line| line.command.starts_with("curl ")).unwrap();
     assert_eq!(first_look, 13);
-    let recovery =
-        adapt_to_lab(BACKUPS_PAGE, RECOVERY_PART).replace("--env-file", "--confirm quorate --env-file");
+    let recovery = adapt_to_lab(RECOVERY_PART).replace("--env-file", "--confirm quorate --env-file");
     let recovery = list_lines(recovery.split("\n## ").next().unwrap());
     assert_eq!(recovery.len(), 9);
     let files =
@@ -257,7 +217,7 @@ fn thirteen_lines_lead_to_a_compose_stack_and_bring_it_back_after_all_hosts_are_
     let set_record = r#"curl -sSf --noproxy '*' -d '{"ip": "10.61.1.2"}' 127.0.0.1:8055/set-default-ipv4"#;
     run_outside(&fleet.lab, &fleet.shared(""), set_record).unwrap();
     prepare_for_compose(&fleet);
-    follow(&mut fleet, &lines);
+    follow(&fleet, &lines);
     let published = String::from_iter(
         fleet.hosts.iter().map(|host| host.done(&["ss", "-Hltn", "sport ge :20000 and sport lt :30000"])),
     );
@@ -285,7 +245,7 @@ fn thirteen_lines_lead_to_a_compose_stack_and_bring_it_back_after_all_hosts_are_
     add_reader(&fleet, &files[..1]);
     prepare_for_compose(&fleet);
     let began = Instant::now();
-    follow(&mut fleet, &recovery);
+    follow(&fleet, &recovery);
     let ask = || type_line(&fleet.hosts[0], "curl -fsS -m 2 https://shop.example/");
     assert_eq!(await_within(REBUILD_TIME, "the page is back", ask), rows);
     println!("the rows were back after {:.1?}, with\n{certificate}", began.elapsed());

@@ -217,7 +217,7 @@ install_site() {
   install_netns && install_caddy && install_tutorial && apt_install rsync debootstrap debian-archive-keyring && tests/parts/site-root.sh
 }
 
-# What the site needs for docs/start.md, and the programs of its reader.
+# What the site needs for docs/guides, and the programs of their reader.
 has_laptop() { has git ssh ssh-keygen && [ -e "$parts_folder/site-laptop/python.tar" ]; }
 install_laptop() {
   { has_site || install_site; } && { has git ssh ssh-keygen || apt_install git openssh-client; } && tests/parts/site-laptop.sh

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Gathers what the site needs for docs/start.md, once, and prints the folder. It needs root and Debian's archive.
+# Gathers what the site needs for docs/guides, once, and prints the folder. It needs root and Debian's archive.
 #   *.deb        the SSH server and Docker's builder
-#   python.tar   the files of the page's base image: the hosts' Python, with psycopg2
+#   python.tar   the files of the guides' base image: the hosts' Python, with psycopg2
 set -euo pipefail
 scripts=$(dirname "$0")
 folder=$("$scripts/site-packages.sh" laptop openssh-server docker-buildx)

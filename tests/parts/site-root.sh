@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds what the site in tests/hosts is made of, once, and prints its folder. It needs root, debootstrap and Debian's archive.
-#   host/    Debian 13 with the packages that the tutorial installs
+#   host/    Debian 13 with the packages that the guides install
 #   images/  the files of three container images, because the site reaches no registry
 set -euo pipefail
 folder="${QUORATE_PARTS:-/var/tmp/quorate-test-parts}/site"

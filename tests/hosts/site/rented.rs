@@ -1,4 +1,4 @@
-//! The tutorial on rented hosts, with ufw and without a free address. `files/tutorial.py` does the work.
+//! `tests/hosts/tutorial.md` on rented hosts, with ufw and without a free address. `files/tutorial.py` does the work.
 
 use std::path::Path;
 use std::process::Command;
@@ -20,6 +20,6 @@ fn the_tutorial_needs_no_free_address_and_opens_only_the_front() {
     let shared = fleet.shared("");
     run(Command::new(shared.join("prepare.sh")).arg(parts().join("site/images")));
     let mut reader = Command::new(shared.join("tutorial.py"));
-    reader.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/tutorial.md"));
+    reader.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/hosts/tutorial.md"));
     assert!(fleet.lab.within(OUTSIDE, || reader.status()).unwrap().success());
 }

@@ -5,7 +5,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from hosts import HOSTS, PATIENCE, SHARED, Failure, note, say
+from hosts import HOSTS, PATIENCE, SHARED, Failure, note
 
 SSH_CONFIG = """Host *
 User ann
@@ -25,7 +25,7 @@ class Computer:
         self.home = SHARED.parent / name
         programs = self.home / "bin"
         programs.mkdir(parents=True)
-        for program in ("git", "curl"):
+        for program in ("git", "curl", "ssh-keygen"):
             (programs / program).symlink_to(shutil.which(program))
         # ssh ignores HOME, and would read the files of the account that runs the test.
         (programs / "ssh").write_text(f'#!/bin/sh\nexec {shutil.which("ssh")} -F "$HOME/ssh_config" "$@"\n')
@@ -38,7 +38,7 @@ class Computer:
         self.resolve_to(1)
 
     def resolve_to(self, host: int) -> None:
-        options = f"cacert {SHARED}/root.pem\nresolve shop.example:443:10.61.1.{host}\nmax-time 30\n"
+        options = f"cacert {SHARED}/root.pem\nconnect-to ::10.61.1.{host}:\nmax-time 30\n"
         (self.home / ".curlrc").write_text(options)
 
     def run(self, line: str) -> str:
@@ -62,16 +62,6 @@ class Computer:
         self.run(line)
         return time.monotonic() - began
 
-    def follow(self, lines: list[str]) -> str:
-        """Types lines of the page, whose comments give their output. Returns the output of the last one."""
-        said = ""
-        for line in lines:
-            command, _, printed = line.partition(" # ")
-            say(f"$ {command}")
-            said = self.run(command)
-            assert not printed or said.strip() == printed, f"`{command}` printed {said!r}"
-        return said
-
     def expect_failure(self, line: str, cause: str) -> None:
         said = self.run(f"! ({line}) 2>&1")
         assert cause in said, f"`{line}` failed without naming `{cause}`: {said}"
@@ -83,6 +73,6 @@ class Computer:
 
 
 def write_files(folder: Path, files: dict[str, str]) -> None:
-    folder.mkdir(exist_ok=True)
     for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text)

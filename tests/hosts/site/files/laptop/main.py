@@ -1,20 +1,24 @@
 #!/usr/bin/python3
-"""Follows docs/start.md from a laptop: main.py PAGE PARTS_FOLDER PART,..
+"""Follows the guides from a laptop: main.py GUIDES PARTS_FOLDER PART,..
 
 It runs on the client's network, with ../year in PYTHONPATH. An empty list means all parts. `start` always runs, and `speed` and
 `grow` imply `join`. A run continues after a find in any part but `start` and `join`.
+
+The list `guides,NAME,..` follows whole guides instead. That run continues after wrong output, but not after a failed command.
 """
 
 import contextlib
+import doctest
 import shutil
 import sys
 import traceback
 from pathlib import Path
 
+import transcript
 from growth import join, lose_first_host
-from hosts import SHARED, Failure, say
+from guides import choose_guides, follow_guide
+from hosts import SHARED, Failure, say, site
 from one_host import leave, open_console, release_with_key, start
-from page import Page
 from reader import Reader
 from speed import measure_releases
 
@@ -38,28 +42,39 @@ def choose_parts(named: str) -> list[str]:
     return [name for name in PARTS if name in chosen]
 
 
+def prepare_reader(guides: str, parts_folder: str) -> Reader:
+    shutil.copytree(f"{parts_folder}/site-laptop", SHARED / "site-laptop")
+    shutil.copy(f"{parts_folder}/site/images/busybox.tar", SHARED)
+    # Only ufw stands between the laptop and the hosts.
+    site("router", "nft", 'insert rule ip provider firewall iifname "public*" oifname "public*" accept')
+    return Reader(Path(guides).with_name("guides"))
+
+
 def main() -> None:
-    page, folder, named = sys.argv[1:]
-    chosen = choose_parts(named)
-    shutil.copytree(f"{folder}/site-laptop", SHARED / "site-laptop")
-    shutil.copy(f"{folder}/site/images/busybox.tar", SHARED)
-    (SHARED / "backups").mkdir()
-    (SHARED / "hosts").write_text("127.0.0.1 localhost\n")
-    reader = Reader(Page(Path(page)))
+    assert not doctest.testmod(transcript).failed, "the comparison is broken"
+    guides, parts_folder, named = sys.argv[1:]
+    first, *others = named.split(",")
+    follows_guides = first == "guides"
+    chosen = choose_guides(others) if follows_guides else choose_parts(named)
+    reader = prepare_reader(guides, parts_folder)
     failed = []
     for name in chosen:
         say(f"== {name}")
         try:
-            PARTS[name](reader)
+            if follows_guides:
+                follow_guide(reader, name)
+            else:
+                PARTS[name](reader)
         except Exception:
             traceback.print_exc()
             failed.append(name)
             for command in ("status", "instances", "why shop", "why db", "why front", "logs shop-web | tail -n 30"):
                 with contextlib.suppress(Failure):
                     print(reader.owner.quorate(command), flush=True)
-            if name in ("start", "join"):
+            if follows_guides or name in ("start", "join"):
                 break
     say("== the end")
+    failed += reader.differences
     sys.exit(f"failed: {', '.join(failed)}" if failed else 0)
 
 

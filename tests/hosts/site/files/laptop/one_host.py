@@ -2,10 +2,9 @@
 
 import re
 
-from computer import Computer
-from hosts import SHARED, Failure, await_true, say, site, type_on
-from owner import add_records
-from reader import Reader, authorize
+from guides import follow_guide
+from hosts import await_true, say, type_on
+from reader import Reader
 
 MAX_LINES = 10
 
@@ -17,57 +16,31 @@ def count_lines(lines: list[str]) -> None:
     assert len(lines) <= MAX_LINES and max(commands) <= 2, f"the lines have {commands} commands"
 
 
-def check_backups(reader: Reader) -> bool:
-    backups = reader.owner.ask("backups")
-    statuses = [item["backup"]["status"] for item in backups["data"]]
-    # The database, the uploads and the certificates.
-    if statuses.count("covered") < 3 or not backups["cluster"]["stored_at"]:
-        raise Failure(str(backups))
-    return True
-
-
 def start(reader: Reader) -> None:
-    page = reader.page
-    laptop = reader.laptop
-    lines = page.list_lines("Ten lines")
-    count_lines(lines)
-    reader.rent(1)
-    reader.load_base_image(1)
-    add_records("shop.example", ["10.61.1.1"])
-    # Only ufw stands between the laptop and the hosts.
-    site("router", "nft", 'insert rule ip provider firewall iifname "public*" oifname "public*" accept')
-    commit = laptop.commit(page.files)
-    assert ".env" not in laptop.run("git ls-files"), "the secrets are in the repository"
-    [package] = SHARED.glob("quorate_*.deb")
-    (laptop.repository / package.name).symlink_to(package)
-
-    laptop.follow(lines + page.list_lines("Try it"))
-    reader.check_released(commit)
+    count_lines(reader.open_page("start").list_lines("Ten lines"))
+    follow_guide(reader, "start")
+    assert ".env" not in reader.laptop.run("git ls-files"), "the secrets are in the repository"
+    reader.check_released(reader.laptop.run("git rev-parse --short=7 HEAD").strip())
     assert "deny (incoming)" in type_on(1, "ufw status verbose"), "the firewall is open"
-    await_true("all data have a backup", lambda: check_backups(reader), 90)
-    reader.await_healthy()
-    assert [message["status"] for message in reader.messages] == ["test"], f"the messages are {reader.messages}"
+    assert len(reader.messages) == 1, f"beside the test, there are messages: {reader.messages}"
 
     # Only the builder's output has the sum.
-    broken = {"Dockerfile": page.files["Dockerfile"] + "RUN echo error $((40 + 2)); false\n"}
-    reader.check_refused(laptop, reader.deploy_line, broken, "error 42")
-    reader.release("on offer", laptop, page.list_lines("Release a change"))
+    broken = {"Dockerfile": reader.files["Dockerfile"] + "RUN echo error $((40 + 2)); false\n"}
+    reader.check_refused(reader.deploy_line, broken, "error 42")
+    reader.release("on offer", reader.deploy_line)
 
 
 def release_with_key(reader: Reader) -> None:
-    runner = Computer("ci", reader.laptop.repository)
-    [entry] = reader.page.list_lines("Release from CI", "text")
-    [line] = reader.page.list_lines("Release from CI")
-    # The site has no registry. Its base image was loaded by hand, so it does not count as an official one.
-    entry = entry.replace("--restrict-to", f"--allow-image {reader.page.base_image} --restrict-to")
-    authorize(1, entry.replace("KEY", runner.public_key))
-    reader.release("from CI", runner, [line])
+    *setup, line = reader.open_page("ship").list_lines("Release from CI")
+    for command in setup:
+        reader.type_line(command)
+    reader.release("from CI", line)
 
     type_on(1, "mkdir /srv/letters")
-    mounting = reader.page.files["compose.yaml"].replace("uploads:/uploads", "uploads:/uploads, /srv/letters:/letters:ro")
+    mounting = reader.files["compose.yaml"].replace("uploads:/uploads", "uploads:/uploads, /srv/letters:/letters:ro")
     # With standby copies, nobody may mount a folder that only one host has.
     mounting = mounting.partition("\nx-quorate:")[0] + "\n"
-    reader.check_refused(runner, line, {"compose.yaml": mounting}, "spec.mounts of shop-web")
+    reader.check_refused(line, {"compose.yaml": mounting}, "spec.mounts of shop-web")
     # An admin's plan accepts the same commit, so the key was the reason.
     reader.laptop.run("git archive HEAD | ssh n1 sudo quorate plan -")
 
@@ -75,10 +48,13 @@ def release_with_key(reader: Reader) -> None:
 def open_console(reader: Reader) -> None:
     read_start = "systemctl show -p InvocationID quorate"
     before = type_on(1, read_start)
-    allow, *commands = reader.page.list_lines("Open a console")
-    reader.laptop.follow([allow, *commands])
+    allow, migrate, read_upload = reader.open_page("ship").list_lines("Open a console")
+    for line in (allow, "ssh n1 sudo quorate stop shop-web --wait"):
+        reader.type_line(line)
+        reader.type_line(migrate)
+        assert reader.uploads[0] in reader.type_line(read_upload), "the console lacks the volume"
     assert type_on(1, read_start) == before, "allowing the console restarted the node"
-    reader.laptop.follow(["ssh n1 sudo quorate stop shop-web --wait", *commands, "ssh n1 sudo quorate start shop-web --wait"])
+    reader.type_line("ssh n1 sudo quorate start shop-web --wait")
     await_true("the application answers again", reader.check_served, 30)
 
 
@@ -96,10 +72,10 @@ def list_traces(host: int) -> dict[str, str]:
 def leave(reader: Reader) -> None:
     before = {kind for host in reader.hosts for kind in list_traces(host)}
     assert len(before) == 5, f"of a running cluster, the judge sees only {before}"
-    once, on_each = reader.page.list_blocks("Leave")
-    reader.laptop.follow([line.replace("ssh n1", f"ssh n{min(reader.hosts)}") for line in once])
+    for name in ("shop", "db", "front-issuer"):
+        reader.type_line(f"ssh n{min(reader.hosts)} sudo quorate stop {name} --wait")
     for host in sorted(reader.hosts):
-        reader.laptop.follow([line.replace("ssh n1", f"ssh n{host}") for line in on_each])
+        reader.type_line(f"ssh n{host} sudo apt remove -y quorate")
         traces = list_traces(host)
         assert not traces, f"host {host} still has {traces}"
     find_upload = f"find /var/lib/quorate -type f -name 1 -exec grep -lx {reader.uploads[0]} {{}} ';'"

@@ -1,37 +1,88 @@
-"""Reads the files and command lines of docs/start.md."""
+"""Reads a guide as a list of steps, and writes their output back.
+
+- In a `console` block, each line that begins with `$ ` is a command, and the lines below it are its output.
+- A block after a paragraph that ends with `NAME`: is that file, or an edit of it if the block is a `diff`.
+- The comment `<!-- site: NAME WORDS -->` calls a function of scenes.py. A `text` block directly below it has what that returns.
+"""
 
 import re
+from dataclasses import dataclass
 from pathlib import Path
 
-from hosts import SHARED_ON_HOST
+PIECE = re.compile(
+    r"^## (?P<title>[^\n]+)"
+    r"|^```console\n(?P<console>.*?)^```"
+    r"|^<!-- site: (?P<scene>[^\n]+) -->\n(?:\n```text\n(?P<shown>.*?)^```)?"
+    r"|`(?P<name>[\w./-]+)`:\n\n```(?!console)(?P<language>\w+)\n(?P<content>.*?)^```",
+    re.MULTILINE | re.DOTALL,
+)
+COMMAND = re.compile(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
 
-RECEIVER = ("10.61.1.4", 8099)
-# The site does not reach the internet. Everything else is typed as the page has it.
-FOR_THE_SITE = {
-    "10.0.0.0/24": "10.61.2.0/24",
-    "s3:https://s3.example.org/shop": f"{SHARED_ON_HOST}/backups",
-    "https://ntfy.sh/TOPIC": f"http://{RECEIVER[0]}:{RECEIVER[1]}/",
-    "recipe caddy": "recipe caddy --acme-ca https://10.61.1.4:14000/dir",
-    "pip install psycopg2-binary": "python3 -c 'import psycopg2'",
-}
+
+@dataclass
+class Output:
+    text: str
+    span: tuple[int, int]
+
+
+@dataclass
+class Command:
+    line: str
+    output: Output
+
+
+@dataclass
+class Scene:
+    line: str
+    output: Output | None
+
+
+@dataclass
+class File:
+    name: str
+    content: str
+    is_edit: bool
+
+    def apply_to(self, text: str) -> str:
+        lines = self.content.splitlines(keepends=True)
+        before = "".join(line[1:] for line in lines if line[0] != "+")
+        assert text.count(before) == 1, f"{self.name} does not have these lines once:\n{before}"
+        return text.replace(before, "".join(line[1:] for line in lines if line[0] != "-"))
+
+
+Step = Command | Scene | File
 
 
 class Page:
     def __init__(self, path: Path) -> None:
-        text = path.read_text()
-        for written, used in FOR_THE_SITE.items():
-            assert written in text, f"the page no longer has `{written}`"
-            text = text.replace(written, used)
-        self.sections = {section.partition("\n")[0]: section for section in text.split("\n## ")}
-        # A file's name is the last code span before its block.
-        with_files = self.sections["The application"] + self.sections["The secrets"]
-        self.files = dict(re.findall(r"`([\w.-]+)`[^`]*\n```\w+\n(.*?)```", with_files, re.DOTALL))
-        self.base_image = self.files["Dockerfile"].split()[1]
+        self.path = path
+        self.text = path.read_text()
+        steps: list[Step] = []
+        self.sections = {"": steps}
+        for piece in PIECE.finditer(self.text):
+            if piece["title"]:
+                steps = self.sections.setdefault(piece["title"], [])
+            elif piece["scene"]:
+                output = None if piece["shown"] is None else Output(piece["shown"], piece.span("shown"))
+                steps.append(Scene(piece["scene"], output))
+            elif piece["name"]:
+                steps.append(File(piece["name"], piece["content"], piece["language"] == "diff"))
+            else:
+                for command in COMMAND.finditer(self.text, *piece.span("console")):
+                    steps.append(Command(command[1], Output(command[2], command.span(2))))
+        assert "```" not in PIECE.sub("", self.text), f"{path.name} has a block that is no command, file or message"
 
-    def list_blocks(self, title: str, language: str = "sh") -> list[list[str]]:
-        return [block.splitlines() for block in re.findall(rf"```{language}\n(.*?)```", self.sections[title], re.DOTALL)]
+    def list_steps(self, *titles: str) -> list[Step]:
+        return [step for title in titles or self.sections for step in self.sections[title]]
 
-    def list_lines(self, title: str, language: str = "sh") -> list[str]:
-        lines = [line for block in self.list_blocks(title, language) for line in block]
-        assert lines, f"the section `{title}` has no lines"
-        return lines
+    def list_lines(self, title: str) -> list[str]:
+        return [step.line for step in self.sections[title] if isinstance(step, Command)]
+
+    def save(self) -> None:
+        text = self.text
+        for step in reversed(self.list_steps()):
+            if not isinstance(step, File) and step.output:
+                begin, end = step.output.span
+                text = text[:begin] + step.output.text + text[end:]
+        if text != self.text:
+            self.path.write_text(text)

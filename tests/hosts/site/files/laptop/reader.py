@@ -1,29 +1,14 @@
-"""The page's reader, with a laptop, rented hosts and a receiver of notifications."""
+"""The guides' reader, with a laptop, rented hosts and a receiver of notifications."""
 
-import http.server
-import json
-import socketserver
-import threading
+import re
+from pathlib import Path
 from typing import Any
 
-from computer import Computer
-from hosts import SHARED, Failure, await_true, site, type_on
+from computer import Computer, write_files
+from hosts import SHARED, Failure, say, site, type_on, wipe_disk
+from internet import adapt_to_site, start_internet
 from owner import Owner
-from page import RECEIVER, Page
-
-
-def start_receiver() -> list[dict[str, Any]]:
-    """Returns the list to which the messages will be added."""
-    messages = []
-
-    class Receiver(http.server.BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            messages.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
-            self.send_response_only(204)
-            self.end_headers()
-
-    threading.Thread(target=socketserver.TCPServer(RECEIVER, Receiver).serve_forever, daemon=True).start()
-    return messages
+from page import File, Page
 
 
 def authorize(host: int, line: str) -> None:
@@ -31,24 +16,63 @@ def authorize(host: int, line: str) -> None:
 
 
 class Reader:
-    def __init__(self, page: Page) -> None:
-        self.page = page
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
         self.laptop = Computer("laptop", SHARED.parent / "shop")
+        self.laptop.repository.mkdir()
+        [package] = SHARED.glob("quorate_*.deb")
+        (self.laptop.repository / package.name).symlink_to(package)
         # The judge looks at the cluster through this, and not through SSH.
         self.owner = Owner(has_tunnel=False)
-        self.messages = start_receiver()
-        self.deploy_line = page.list_lines("Ten lines")[-1]
+        self.messages = start_internet()
+        self.deploy_line = self.open_page("start").list_lines("Ten lines")[-1]
+        # The repository's files, as the guides have them.
+        self.files: dict[str, str] = {}
         self.hosts: set[int] = set()
+        self.token = ""
+        self.differences: list[str] = []
         self.heading = "for sale"
         self.uploads = ["teapot"]
 
+    def open_page(self, name: str) -> Page:
+        return Page(self.folder / f"{name}.md")
+
     def rent(self, host: int) -> None:
-        type_on(host, "laptop/rent.sh")
+        """A host that has been used gets an empty disk first."""
+        if host in self.hosts | self.owner.off:
+            self.owner.power_off(host)
+            wipe_disk(host)
+            self.owner.power_on(host)
+            (self.laptop.home / "known_hosts").unlink(missing_ok=True)
+        type_on(host, f"laptop/rent.sh n{host}")
         authorize(host, self.laptop.public_key)
         self.hosts.add(host)
 
-    def load_base_image(self, host: int) -> None:
-        type_on(host, f"docker import site-laptop/python.tar {self.page.base_image}")
+    def publish_names(self) -> None:
+        """Lets all names lead to one host that is on, for the laptop and for the certificate authority."""
+        host = min(self.hosts)
+        self.laptop.resolve_to(host)
+        self.laptop.run(f"""curl -q -fsS -d '{{"ip": "10.61.1.{host}"}}' http://127.0.0.1:8055/set-default-ipv4""")
+
+    def type_line(self, line: str) -> str:
+        """Types a guide's line with the last token that was printed, and returns both of its streams."""
+        say(f"$ {line}")
+        line = adapt_to_site(line).replace("join TOKEN", f"join {self.token}")
+        # SSH carries the two streams apart, and would mix them in another order than a terminal does.
+        line = re.sub(r"\bssh (n\d) ", r"ssh \1 'exec 2>&1;' ", line)
+        printed = self.laptop.run(f"exec 2>&1; {line}")
+        if found := re.search(r"quorate join (\S{20,})", printed):
+            self.token = found[1]
+        return printed
+
+    def save_file(self, file: File) -> None:
+        """An absolute path is on the first host, and any other in the repository."""
+        if file.name.startswith("/"):
+            text = file.apply_to(site("on", 1, "cat", file.name)) if file.is_edit else file.content
+            site("on", 1, "install", "-D", "-m", "644", "/dev/stdin", file.name, text=text)
+        else:
+            self.files[file.name] = file.apply_to(self.files[file.name]) if file.is_edit else adapt_to_site(file.content)
+            write_files(self.laptop.repository, {file.name: self.files[file.name]})
 
     def check_served(self) -> bool:
         """The application lists an upload only if it has both the row and the file."""
@@ -63,34 +87,24 @@ class Reader:
         self.laptop.run(f"curl -fsS -d {text} https://shop.example/")
         self.uploads.append(text)
 
-    def await_healthy(self) -> None:
-        def is_healthy() -> bool:
-            status = self.owner.ask("status")
-            if status["verdict"]["word"] != "healthy":
-                raise Failure(f"{status['verdict']}: {status['problems']}")
-            return True
-
-        await_true("the verdict is healthy", is_healthy, 90)
-
     def check_released(self, commit: str) -> None:
         self.check_served()
         versions = self.owner.quorate("versions shop")
         assert commit in versions, f"no release has the commit {commit}: {versions}"
 
-    def release(self, heading: str, computer: Computer, lines: list[str]) -> None:
-        files = self.page.files
-        commit = computer.commit({**files, "app.py": files["app.py"].replace("for sale", heading)})
-        computer.follow(lines)
+    def release(self, heading: str, line: str) -> None:
+        commit = self.laptop.commit({**self.files, "app.py": self.files["app.py"].replace("for sale", heading)})
+        self.type_line(line)
         self.heading = heading
         self.check_released(commit)
 
-    def check_refused(self, computer: Computer, line: str, changed: dict[str, str], cause: str) -> None:
+    def check_refused(self, line: str, changed: dict[str, str], cause: str) -> None:
         def look() -> tuple[Any, str]:
             return self.owner.ask("versions", "shop")["items"], type_on(1, "docker ps -q")
 
         before = look()
-        computer.commit({**self.page.files, **changed})
-        computer.expect_failure(line, cause)
+        self.laptop.commit({**self.files, **changed})
+        self.laptop.expect_failure(line, cause)
         after = look()
         assert after == before, f"a refused deploy changed {before} to {after}"
         self.check_served()

@@ -1,0 +1,52 @@
+"""Compares a guide's output with the real one. Only what differs between two runs is masked, and `...` stands for any lines."""
+
+import difflib
+import re
+
+OMITTED = "..."
+MASKS = {
+    r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d)?(\.\d+)?Z?|\b\d\d:\d\d:\d\d(\.\d+)?Z?": "TIME",
+    r"\b[0-9a-f]{7,}\b|(?<=\[quorate.)[0-9a-f]{6}": "ID",
+    r"(?<=quorate join )\S{20,}": "TOKEN",
+    r"\b(revision|operation|term|generation|pid) \d+": r"\1 NUMBER",
+    r"\b\d+(\.\d+)? ?(ms|s|min|m|h)( ?\d+ ?(s|min|m))?\b": "DURATION",
+    r"\b\d+(\.\d+)? ?([KMG]iB|B|bytes)\b": "SIZE",
+    # The width of a column follows the masked values.
+    r"\s+": " ",
+}
+
+
+def mask(text: str) -> list[str]:
+    lines = text.rstrip().splitlines()
+    for pattern, name in MASKS.items():
+        lines = [re.sub(pattern, name, line) for line in lines]
+    return [line.strip() for line in lines]
+
+
+def agrees(shown: str, printed: str) -> bool:
+    r"""
+    >>> agrees("a\n...\nup after 3 s\n", "a\nb\nc\nup after 1m02s\n")
+    True
+    >>> [agrees("2 run on n1\n", other) for other in ("3 run on n1", "2 ran on n1", "2 run on n2", "2 run on n1\nb", "")]
+    [False, False, False, False, False]
+    >>> agrees("", "a") or agrees("...\na\n...\nb\n", "b\na\n")
+    False
+    """
+    pattern = "".join(r"(?:.*\n)*?" if line == OMITTED else re.escape(line) + "\n" for line in mask(shown))
+    return bool(re.fullmatch(pattern, "".join(f"{line}\n" for line in mask(printed))))
+
+
+def rewrite(shown: str, printed: str) -> str:
+    r"""Returns the real output with the page's omissions. One beside a changed line is given up, because it might hide that line.
+
+    >>> rewrite("a\n...\nd\ne\n", "a\nb\nc\nd\nf\n")
+    'a\n...\nd\nf\n'
+    >>> rewrite("...\nc\n", "a\nb\n")
+    'a\nb\n'
+    """
+    old = mask(shown)
+    new = printed.rstrip().splitlines()
+    lines = []
+    for _, old_begin, old_end, begin, end in difflib.SequenceMatcher(None, old, mask(printed), autojunk=False).get_opcodes():
+        lines += [OMITTED] if old[old_begin:old_end] == [OMITTED] else new[begin:end]
+    return "".join(f"{line.rstrip()}\n" for line in lines)
