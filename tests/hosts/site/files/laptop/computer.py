@@ -38,7 +38,7 @@ class Computer:
         self.resolve_to(1)
 
     def resolve_to(self, host: int) -> None:
-        options = f"cacert {SHARED}/root.pem\nconnect-to ::10.61.1.{host}:\nmax-time 30\n"
+        options = f"cacert {SHARED}/root.pem\n--connect-to ::10.61.1.{host}:\nmax-time 30\n"
         (self.home / ".curlrc").write_text(options)
 
     def run(self, line: str) -> str:

@@ -6,6 +6,7 @@ import http.server
 import json
 import platform
 import socketserver
+import ssl
 import threading
 
 from hosts import SHARED, SHARED_ON_HOST
@@ -62,8 +63,7 @@ def start_internet() -> list[str]:
     """Returns the list to which the notifications will be added, each with its title as the first line."""
     (SHARED / BUCKET).mkdir()
     (SHARED / "hosts").write_text(f"127.0.0.1 localhost\n{ADDRESS} ntfy.example\n")
-    mirror = {"registry-mirrors": [f"http://{ADDRESS}:{PORT}"], "insecure-registries": [f"{ADDRESS}:{PORT}"]}
-    (SHARED / "daemon.json").write_text(json.dumps(mirror))
+    (SHARED / "daemon.json").write_text(json.dumps({"registry-mirrors": [f"https://{ADDRESS}"]}))
     messages = []
     answers = {"/heartbeat": b"OK", "/v2/": b"{}"}
     for name, (tag, file) in IMAGES.items():
@@ -88,7 +88,13 @@ def start_internet() -> list[str]:
 
         do_HEAD = do_GET
 
-    server = socketserver.ThreadingTCPServer((ADDRESS, PORT), Handler)
-    server.daemon_threads = True
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    receiver = socketserver.ThreadingTCPServer((ADDRESS, PORT), Handler)
+    registry = socketserver.ThreadingTCPServer((ADDRESS, 443), Handler)
+    # The hosts trust the authority's own certificate, which is for the same address.
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(SHARED / "pebble.pem", SHARED / "pebble.key")
+    registry.socket = tls.wrap_socket(registry.socket, server_side=True)
+    for server in (receiver, registry):
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever, daemon=True).start()
     return messages

@@ -9,6 +9,7 @@ from hosts import SHARED, Failure, say, site, type_on, wipe_disk
 from internet import adapt_to_site, start_internet
 from owner import Owner
 from page import File, Page
+from transcript import TOKEN
 
 
 def authorize(host: int, line: str) -> None:
@@ -61,8 +62,8 @@ class Reader:
         # SSH carries the two streams apart, and would mix them in another order than a terminal does.
         line = re.sub(r"\bssh (n\d) ", r"ssh \1 'exec 2>&1;' ", line)
         printed = self.laptop.run(f"exec 2>&1; {line}")
-        if found := re.search(r"quorate join (\S{20,})", printed):
-            self.token = found[1]
+        if found := re.search(TOKEN, printed):
+            self.token = found[0]
         return printed
 
     def save_file(self, file: File) -> None:

@@ -4,13 +4,19 @@ import difflib
 import re
 
 OMITTED = "..."
+TOKEN = r"\bq[12]/\S{20,}"
 MASKS = {
-    r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d)?(\.\d+)?Z?|\b\d\d:\d\d:\d\d(\.\d+)?Z?": "TIME",
-    r"\b[0-9a-f]{7,}\b|(?<=\[quorate.)[0-9a-f]{6}": "ID",
-    r"(?<=quorate join )\S{20,}": "TOKEN",
-    r"\b(revision|operation|term|generation|pid) \d+": r"\1 NUMBER",
+    TOKEN: "TOKEN",
+    r"\d{4}-\d\d-\d\d[T ][\d:]{8}Z|\b\d+:\d\d(:\d\d)?(?=\.? )(?<!\.\d:\d\d)": "TIME",
+    r"\b[0-9a-f]{8,}\b|(?<=\[quorate )[0-9a-f]{6}": "ID",
+    r"\b(revision|operation|incident|pid|has failed) \d+": r"\1 NUMBER",
     r"\b\d+(\.\d+)? ?(ms|s|min|m|h)( ?\d+ ?(s|min|m))?\b": "DURATION",
-    r"\b\d+(\.\d+)? ?([KMG]iB|B|bytes)\b": "SIZE",
+    r"\b\d+(\.\d+)? ([KMG]iB|B)\b": "SIZE",
+    r":2\d{4}\b": ":DRAWN_PORT",
+    # A deploy says this if the node has not reported an answer on the port yet.
+    "should answer at": "answers at",
+    # Either replica may be ahead.
+    r"db/[12] on n[23]": "REPLICA",
     # The width of a column follows the masked values.
     r"\s+": " ",
 }
