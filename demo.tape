@@ -16,6 +16,7 @@ Wait+Screen@120s /Any one node may die/
 Wait+Screen@30s /to cut off n2/
 # The graphs fill with a point every five seconds.
 Sleep 120s
+Type "k"
 Show
 
 # Home, with the release and the traffic of the project shop.
@@ -35,6 +36,7 @@ Wait+Screen@30s /current/
 Sleep 5s
 Type "1"
 Wait+Screen@30s /cpu, memory/
+Type "j"
 Sleep 2s
 
 # Step 1: the node of the critical service is cut off.

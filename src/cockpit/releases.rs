@@ -154,7 +154,9 @@ fn describe_by_name(change: &FieldChange) -> String {
         (false, true) => " (removed)",
         (false, false) => " (changed)",
     };
-    describe_change(&without_variable_values(change)) + how
+    let mut shown = without_variable_values(change);
+    [shown.old, shown.new] = quorate_paint::format::shorten_changed_lists(&shown.old, &shown.new);
+    describe_change(&shown) + how
 }
 
 /// Returns each line of a canonical service file without the value of a variable, after the name of its service.

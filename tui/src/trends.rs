@@ -198,13 +198,16 @@ impl App {
         if let Some(old) = old {
             set.keep_earlier_marks(old);
         }
-        let is_young = find_first_record(&trends).is_some_and(|first| first > 0)
-            && set.axis.end().0 - set.axis.from.0 < TrendSpan::Hour.length().0;
+        // An answer without any record says nothing about the record's age.
+        let is_young = find_first_record(&trends).map_or(state.is_young, |first| {
+            first > 0 && set.axis.end().0 - set.axis.from.0 < TrendSpan::Hour.length().0
+        });
         state.has_changed_span = window.is_fitted && !state.has_changed_span && is_young != state.is_young;
         if state.has_changed_span {
             state.is_young = is_young;
         }
-        state.charts = Some(set);
+        // A young record would flash up as a few coarse blocks, until the answer for the hour arrives.
+        state.charts = (!(state.has_changed_span && is_young)).then_some(set);
     }
 }
 

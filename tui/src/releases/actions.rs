@@ -108,7 +108,7 @@ impl App {
             UiCommand::Actions if self.focused_pane() == Pane::Releases => Some("details"),
             UiCommand::Actions => Some("list"),
             UiCommand::Mark => Some("compare"),
-            UiCommand::Rollback => Some("go back"),
+            UiCommand::Rollback => Some("roll back"),
             _ => None,
         }
     }
