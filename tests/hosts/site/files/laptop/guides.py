@@ -1,4 +1,4 @@
-"""Follows the guides, and compares their output. With QUORATE_WRITE_GUIDES=1, output that differs is written instead."""
+"""Follows the guides, and compares their output. With QUORATE_WRITE_GUIDES=1, the output is written into the pages."""
 
 import os
 import sys
@@ -39,12 +39,15 @@ def follow_guide(reader: Reader, name: str) -> None:
     try:
         for step in page.list_steps():
             printed = adapt_to_page(take_step(reader, step))
-            if isinstance(step, File) or not step.output or agrees(step.output.text, printed):
+            if isinstance(step, File) or not step.output:
                 continue
-            say(f"{name}.md shows:\n{step.output.text}but the output is:\n{printed}")
+            differs = not agrees(step.output.text, printed)
+            if differs:
+                say(f"{name}.md shows:\n{step.output.text}but the output is:\n{printed}")
             if os.environ.get("QUORATE_WRITE_GUIDES") == "1":
+                # Equal output is written too, so that all ids and times of a page are from one run.
                 step.output.text = rewrite(step.output.text, printed)
-            else:
+            elif differs:
                 reader.differences.append(f"the output of `{step.line}` in {name}.md")
     finally:
         page.save()

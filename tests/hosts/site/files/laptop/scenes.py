@@ -65,6 +65,14 @@ def begin_with_last_release(reader: Reader) -> None:
         reader.type_line(f"ssh n1 'quorate recipe {recipe} | sudo quorate deploy -f - --wait'")
     await_true("the wiki has its certificate", lambda: reader.laptop.run("curl -fsS https://wiki.example/"))
     await_copies(reader)
+    await_true("any node may die", lambda: reader.owner.ask("status")["tolerance"]["any_node_may_die"])
+    choose_leader(reader, 1)
+
+
+def choose_leader(reader: Reader, host: int) -> None:
+    """Any node may win an election, and the page shows one of them."""
+    if reader.owner.find_host("leader") != host:
+        reader.owner.quorate(f"raft transfer n{host}")
     await_healthy(reader)
 
 
@@ -72,7 +80,7 @@ def await_upgraded(reader: Reader, node: str) -> None:
     is_new = "test /proc/$(systemctl show -P MainPID quorate)/exe -ef /usr/bin/quorate; systemctl is-active quorate"
     await_true(f"{node} runs the new program", lambda: type_on(host_of(node), is_new))
     await_true("all nodes vote", reader.owner.check_nodes)
-    await_healthy(reader)
+    choose_leader(reader, 2 if node == "n1" else 1)
 
 
 def await_healthy(reader: Reader) -> None:
@@ -122,8 +130,16 @@ def await_three_servers(reader: Reader) -> None:
 
 
 def await_failover(reader: Reader) -> None:
+    def has_settled() -> bool:
+        alerts = reader.owner.list("alerts")
+        replicas = [row["replicas"] for row in reader.owner.list("services") if row["name"].endswith("-web")]
+        if any("-web" in alert["key"] for alert in alerts) or not all(row["healthy"] for row in replicas):
+            raise Failure(f"{alerts} {replicas}")
+        return True
+
     await_true("the shop answers", lambda: reader.laptop.run("curl -fsS https://shop.example/"))
     await_copies(reader)
+    await_true("all applications are healthy", has_settled)
 
 
 def await_www(reader: Reader) -> None:
@@ -132,10 +148,6 @@ def await_www(reader: Reader) -> None:
 
 def await_database(reader: Reader) -> None:
     await_true("the database is up", lambda: reader.owner.quorate("exec db -- psql -c 'select 1'"))
-
-
-def await_parameter(reader: Reader) -> None:
-    await_true("PostgreSQL has reloaded", lambda: "16MB" in reader.owner.quorate("exec db -- psql -c 'show work_mem'"), 30)
 
 
 def read_message(reader: Reader, *words: str) -> str:

@@ -7,15 +7,18 @@ OMITTED = "..."
 TOKEN = r"\bq[12]/\S{20,}"
 MASKS = {
     TOKEN: "TOKEN",
-    r"\d{4}-\d\d-\d\d[T ][\d:]{8}Z|\b\d+:\d\d(:\d\d)?(?=\.? )(?<!\.\d:\d\d)": "TIME",
+    r"\d{4}-\d\d-\d\d[T ][\d:]{8}Z|(?<= )\d+:\d\d\b": "TIME",
     r"\b[0-9a-f]{8,}\b|(?<=\[quorate )[0-9a-f]{6}": "ID",
     r"\b(revision|operation|incident|pid|has failed) \d+": r"\1 NUMBER",
     r"\b\d+(\.\d+)? ?(ms|s|min|m|h)( ?\d+ ?(s|min|m))?\b": "DURATION",
-    r"\b\d+(\.\d+)? ([KMG]iB|B)\b": "SIZE",
+    "just now|under a minute ago": "DURATION ago",
+    r"\b\d+(\.\d+)? ([KMG]iB|B|bytes)\b": "SIZE",
+    r"(?<=\d)-dev\b": "",
     r":2\d{4}\b": ":DRAWN_PORT",
     # A deploy says this if the node has not reported an answer on the port yet.
     "should answer at": "answers at",
-    # Either replica may be ahead.
+    # Either stack may take longer to copy, and either replica may be ahead.
+    r"writes to (shop|wiki)\.stack": "writes to STACK",
     r"db/[12] on n[23]": "REPLICA",
     # The width of a column follows the masked values.
     r"\s+": " ",
@@ -29,6 +32,12 @@ def mask(text: str) -> list[str]:
     return [line.strip() for line in lines]
 
 
+def align(shown: str, printed: str) -> re.Match[str] | None:
+    """The match has one group for each shown line."""
+    pattern = "".join(r"((?:.*\n)*?)" if line == OMITTED else f"({re.escape(line)}\n)" for line in mask(shown))
+    return re.fullmatch(pattern, "".join(f"{line}\n" for line in mask(printed)))
+
+
 def agrees(shown: str, printed: str) -> bool:
     r"""
     >>> agrees("a\n...\nup after 3 s\n", "a\nb\nc\nup after 1m02s\n")
@@ -38,8 +47,7 @@ def agrees(shown: str, printed: str) -> bool:
     >>> agrees("", "a") or agrees("...\na\n...\nb\n", "b\na\n")
     False
     """
-    pattern = "".join(r"(?:.*\n)*?" if line == OMITTED else re.escape(line) + "\n" for line in mask(shown))
-    return bool(re.fullmatch(pattern, "".join(f"{line}\n" for line in mask(printed))))
+    return align(shown, printed) is not None
 
 
 def rewrite(shown: str, printed: str) -> str:
@@ -47,12 +55,18 @@ def rewrite(shown: str, printed: str) -> str:
 
     >>> rewrite("a\n...\nd\ne\n", "a\nb\nc\nd\nf\n")
     'a\n...\nd\nf\n'
+    >>> rewrite("...\nin 1 s\n...\n", "a\nin 2 s\n")
+    '...\nin 2 s\n...\n'
     >>> rewrite("...\nc\n", "a\nb\n")
     'a\nb\n'
     """
     old = mask(shown)
     new = printed.rstrip().splitlines()
     lines = []
-    for _, old_begin, old_end, begin, end in difflib.SequenceMatcher(None, old, mask(printed), autojunk=False).get_opcodes():
-        lines += [OMITTED] if old[old_begin:old_end] == [OMITTED] else new[begin:end]
+    if found := align(shown, printed):
+        for group, line in enumerate(old, 1):
+            lines.append(OMITTED if line == OMITTED else new[found.string.count("\n", 0, found.start(group))])
+    else:
+        for _, old_begin, old_end, begin, end in difflib.SequenceMatcher(None, old, mask(printed), autojunk=False).get_opcodes():
+            lines += [OMITTED] if old[old_begin:old_end] == [OMITTED] else new[begin:end]
     return "".join(f"{line.rstrip()}\n" for line in lines)
