@@ -1,5 +1,6 @@
 """Stands in for what the guides use of the internet: Docker Hub, ntfy, a heartbeat's monitor, a bucket and Let's Encrypt."""
 
+import contextlib
 import email.header
 import hashlib
 import http.server
@@ -84,7 +85,9 @@ def start_internet() -> list[str]:
             self.send_header("Docker-Content-Digest", compute_digest(content))
             self.end_headers()
             if self.command == "GET":
-                self.wfile.write(content)
+                # Docker hangs up when it no longer needs a download.
+                with contextlib.suppress(OSError):
+                    self.wfile.write(content)
 
         do_HEAD = do_GET
 

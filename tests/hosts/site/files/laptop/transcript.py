@@ -18,7 +18,7 @@ MASKS = {
     # A deploy says this if the node has not reported an answer on the port yet.
     "should answer at": "answers at",
     # Either stack may take longer to copy, and either replica may be ahead.
-    r"writes to (shop|wiki)\.stack": "writes to STACK",
+    r"writes to (shop|wiki)": "writes to STACK",
     r"db/[12] on n[23]": "REPLICA",
     # The width of a column follows the masked values.
     r"\s+": " ",
