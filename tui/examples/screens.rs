@@ -77,6 +77,7 @@ fn answer_deploy(cockpit: &mut Keys) {
     for request in std::mem::take(&mut cockpit.outs).into_iter().chain(cockpit.app.take_queries()) {
         let CockpitRequest::Deploy(DeployRequest::Plan { id, .. }) = request else { continue };
         let preview = DeployPreview {
+            conflicts: Vec::new(),
             plan: PlanPreview { revision: Revision(1_204), lines: Vec::new(), digest: "5eed".to_owned() },
             project: "shop".parse().ok(),
             folder: Some("/srv/shop".to_owned()),
