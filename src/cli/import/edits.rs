@@ -285,7 +285,7 @@ mod tests {
             .insert("web".to_owned(), "localhost/quorate-build/shop/web:abc".to_owned());
         let deployed = first.translate("n1".to_owned())?.0;
         first.record_configs(&deployed);
-        let released = *first.source.unwrap();
+        let released = ProjectSource { project: "shop".to_owned(), ..*first.source.unwrap() };
         let edited = released.with_edit(folder.path().join(name).to_str().unwrap(), text);
         drop(folder);
         let mut second =
