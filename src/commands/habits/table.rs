@@ -301,7 +301,7 @@ pub(super) const OPTIONS: &[ForeignOption] = &[
         "a list takes a text to search for, without an option",
     ),
     with_value("--format|--template|--sort-by", false, "for other formats, use `-o json` with jq"),
-    with_value("-f|--file|--compose-file", false, "this command reads no file"),
+    with_value("-f|--file|--compose-file", false, "this command has no option that names a file"),
     with_value("--kubeconfig|-H|--host|-address", false, "--endpoint or --context selects a cluster"),
     with_value("--grace-period|--time", false, "stop.grace in the service's file sets the time to stop"),
     ForeignOption { is_harmless: false, ..flag("-q|--quiet", "", "for scripts, use `-o json` with jq") },
