@@ -375,6 +375,8 @@ fn a_job_is_made_run_paused_and_read() {
         screen.shows(question);
         screen.confirm();
         screen.shows(outcome);
+        // The job may be listed while the box of its deploy still takes the keys.
+        screen.until("the box closes", Duration::from_secs(60), |drawn| !drawn.contains("IN PROGRESS: "));
     }
     screen.press("l");
     screen.shows("good morning");
