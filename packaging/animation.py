@@ -26,7 +26,7 @@ WIDTH, HEIGHT = 8, 16
 FOREGROUND, BACKGROUND = "#d8dee9", "#14171c"
 WAIT_STEP = 2.5
 SPEED = 5
-COLOURS = 63
+COLOURS = 255
 
 
 def read_colour(name: str, default: str) -> str:
