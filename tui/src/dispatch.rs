@@ -250,7 +250,7 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::Graphs => steering::open_graphs(app),
         UiCommand::NextSpan => steering::choose_next_span(app),
         UiCommand::PreviousMark | UiCommand::NextMark => {
-            steering::jump_to_mark(app, cmd == UiCommand::PreviousMark)
+            steering::jump_to_mark(app, cmd == UiCommand::PreviousMark);
         }
         UiCommand::MomentLogs => return show_moment_logs(app),
         UiCommand::CompareHosts => steering::toggle_hosts(app),

@@ -23,6 +23,7 @@ impl Scene {
 #[test]
 fn a_lone_service_shows_its_version_and_its_update_counts_as_a_release_for_a_day() {
     let mut scene = Scene::new(&["n1"]);
+    scene.state.level = quorate_model::level::FeatureLevel::NEWEST;
     scene.deploy("web", "");
     let released_at = Some(WallMs(AT.0 - 9_000));
     assert_eq!(

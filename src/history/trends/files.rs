@@ -48,7 +48,7 @@ pub(super) fn read_heads(folder: &Path) -> Vec<TrendBlockHead> {
         let Ok(bytes) = read_range(&path, 0..HEAD_BYTES) else { continue };
         match TrendBlockHead::decode(&bytes) {
             Some(head) if head.count_bytes() == metadata.len() && block_path(folder, head.id) == path => {
-                heads.push(head)
+                heads.push(head);
             }
             _ => drop(fs::remove_file(&path)),
         }

@@ -63,7 +63,7 @@ fn the_smallest_screen_says_which_release_made_it_slow() {
 fn a_release_without_a_record_around_it_says_so() {
     let mut cockpit = open_web();
     answer_with(&mut cockpit, |trends| {
-        trends.subjects.values_mut().for_each(|points| points[10..].fill(None))
+        trends.subjects.values_mut().for_each(|points| points[10..].fill(None));
     });
     assert_has_row(&cockpit.screen(), &["▲40", "too little is recorded to compare"]);
 }

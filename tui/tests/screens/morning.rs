@@ -69,7 +69,7 @@ fn figures_take_no_room_without_values_or_from_the_nodes_in_an_outage() {
 fn requests_that_fail_now_stand_out() {
     let mut view = morning();
     edit_service(&mut view, "wiki-web", |web| {
-        Arc::make_mut(web.traffic.as_mut().unwrap()).last_minute.front_failures = 30
+        Arc::make_mut(web.traffic.as_mut().unwrap()).last_minute.front_failures = 30;
     });
     assert_has_row(&show_home(&view, 120, 35), &["wiki", "! 50%"]);
 }

@@ -70,13 +70,13 @@ pub(crate) async fn answer_call(context: &NodeContext, packet: &Packet) -> Resul
             (reply.generation, reply.wanted) = selected.ok_or_else(stopping)?;
         }
         TrendCall::Blocks(blocks) => {
-            board.use_store(move |store| accept_blocks(store, &blocks)).await.ok_or_else(stopping)?
+            board.use_store(move |store| accept_blocks(store, &blocks)).await.ok_or_else(stopping)?;
         }
         TrendCall::Marks(marks) => {
-            board.use_store(move |store| store.add_marks(marks)).await.ok_or_else(stopping)?
+            board.use_store(move |store| store.add_marks(marks)).await.ok_or_else(stopping)?;
         }
         TrendCall::AskNewest => {
-            reply.newest = lock(&board.newest).as_ref().map(|block| Bytes::copy_from_slice(&block.bytes))
+            reply.newest = lock(&board.newest).as_ref().map(|block| Bytes::copy_from_slice(&block.bytes));
         }
     }
     Ok(encode_packet(&reply))
