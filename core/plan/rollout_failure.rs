@@ -258,7 +258,10 @@ fn explain_dead_instance(
         .then(|| format!("{}, {in_a_row} times in a row,", ended.end))
 }
 
+/// Quotes only the last line, because a traceback is unreadable within a sentence.
 fn with_output<'t>(why: String, lines: impl Iterator<Item = &'t str>) -> String {
-    let lines: Vec<&str> = lines.collect();
-    if lines.is_empty() { why } else { format!("{why}; its last output: {}", lines.join(" | ")) }
+    match lines.last() {
+        Some(line) => format!("{why}; its last output: {line}"),
+        None => why,
+    }
 }
