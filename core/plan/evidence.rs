@@ -283,6 +283,13 @@ fn silence_item(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim, record: &No
                 let why = reason.map_or(UselessSilence::DeadlineUnconfirmed, UselessSilence::Kept);
                 (false, None, EvidenceStatus::SilenceUseless(why))
             }
+            (None, Some(UselessSilence::Critical))
+                if ctx
+                    .service_record(&slot.service)
+                    .is_some_and(|service| service.spec_of(claim.version).keep_on_isolation) =>
+            {
+                (false, None, EvidenceStatus::SilenceUseless(UselessSilence::KeptByFile))
+            }
             (None, Some(why)) => (false, None, EvidenceStatus::SilenceUseless(why)),
             (None, None) if !record.is_lost() => (false, None, EvidenceStatus::NotLost(node)),
             (None, None) => (false, None, EvidenceStatus::NotLeading),

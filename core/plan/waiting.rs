@@ -266,6 +266,20 @@ fn remaining_backoff(end: &ExitReason, spec: &ServiceSpec, instance: &InstanceRe
     end.restart_backoff(&spec.restart, instance.restarts, ran) - instance.phase_age - age
 }
 
+/// True for a lost node's instance of a service on every node, which no evidence would start elsewhere. A rollout, a drain
+/// or the removal of the node may still need the claim to end.
+fn only_awaits_its_node(
+    ctx: &PlanContext<'_>,
+    slot: &SlotId,
+    service: &ServiceRecord,
+    claim: &Claim,
+) -> bool {
+    !service.exclusive
+        && ctx.state.awaits_its_node(service, slot)
+        && claim.version == service.version
+        && ctx.node_record(&claim.node).is_some_and(|node| !node.leaving && !node.cordoned)
+}
+
 /// Explains a claim that only evidence can end: the checklist, the fencing status, and as a last resort what an
 /// operator can do.
 fn explain_missing_evidence(
@@ -277,6 +291,10 @@ fn explain_missing_evidence(
     let items = evidence::evidence_items(ctx, slot, claim);
     let left = items.iter().filter_map(|item| item.left).min();
     let proven = items.iter().any(|item| item.holds);
+    if !proven && left.is_none() && only_awaits_its_node(ctx, slot, service, claim) {
+        let reason = WaitReason::AwaitsOwnNode(claim.node.clone());
+        return report_slot_waiting(ctx, slot, WaitCause::Other(reason), None);
+    }
     let tie = data_placement::explain_tie_to(ctx, slot, &claim.node)
         .or_else(|| explain_held_data(ctx.state, &slot.service))
         .filter(|_| ctx.is_wanted(slot));

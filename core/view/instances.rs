@@ -456,6 +456,9 @@ fn describe_present_state(
                 {
                     "it cannot start elsewhere, and keeps running there if that node is only cut off"
                 }
+                (false, _) if ctx.state.bound_node(slot).is_some() => {
+                    "it runs only there, so nothing replaces it"
+                }
                 (false, _) => "replaced elsewhere meanwhile",
                 (true, _) if follows_fence => "free to start elsewhere once that node has been fenced",
                 (true, true) => "free to start elsewhere once that node's guard must have stopped it",

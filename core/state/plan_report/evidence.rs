@@ -55,6 +55,7 @@ worded! {
     pub enum UselessSilence {
         Recovered => "since the recovery only its own report, a fence or an attestation counts";
         Critical => "a critical service keeps running without a lease";
+        KeptByFile => "this service keeps running on a node that is cut off (on_isolation: keep)";
         Kept(reason: KeepReason) => "its node was last told to keep it running without a lease ({reason})";
         DeadlineUnconfirmed => "the node has not confirmed that it will stop the instance when its lease expires";
         ShutdownIsOff => "split_brain.autonomous_shutdown is off: nodes do not stop by themselves";

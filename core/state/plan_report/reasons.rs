@@ -77,6 +77,7 @@ worded! {
         SupplyFailed { node: NodeId, supply: String, why: String } => "{node} cannot get {supply}: {why}";
 
         // An instance that has a node.
+        AwaitsOwnNode(node: NodeId) => "it runs only on {node}, which is lost; the other nodes have their own instances";
         Rejoining(node: NodeId) => "{node} is let back in";
         NotReported(node: NodeId) => "{node} has not reported to this leader yet";
         Rebooted(node: NodeId) => "{node} has rebooted and is not let back in yet";

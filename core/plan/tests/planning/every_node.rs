@@ -2,6 +2,7 @@
 
 use quorate_state::OperationResult;
 use quorate_state::command::Command;
+use quorate_state::plan_report::{EvidenceStatus, UselessSilence, WaitCause, WaitReason};
 
 use super::relations::{drain, file, migrate, restart};
 use super::world::{World, node};
@@ -65,4 +66,17 @@ fn a_node_on_which_it_never_fitted_holds_up_no_drain_or_rollout() {
         World::running(&["a; resources: {cpu: 4}", "agent; replicas: every_node; resources: {cpu: 1}"]);
     assert_eq!(world.play(restart("agent")), "!agent/1 -agent/1 +agent/1 !agent/2 -agent/2 +agent/2");
     assert_eq!(world.play(drain("n2")), "!agent/1 -agent/1");
+}
+
+#[test]
+fn the_instance_of_a_lost_node_asks_for_an_operator_only_once_the_node_is_to_be_emptied() {
+    let mut world = World::running(&["agent; replicas: every_node; exclusive: false; on_isolation: keep"]);
+    world.lose("n2");
+    world.settle();
+    assert_eq!(world.waits("agent/1"), [WaitCause::Other(WaitReason::AwaitsOwnNode(node("n2")))]);
+    world.ask(Command::Cordon { node: node("n2"), on: true });
+    world.settle();
+    let kept = EvidenceStatus::SilenceUseless(UselessSilence::KeptByFile);
+    world.assert_waits(|cause| matches!(cause, WaitCause::Evidence { items, .. } if items.iter().any(|item| item.detail == kept)));
+    world.assert_waits(|cause| matches!(cause, WaitCause::Operator(WaitReason::StopUnproven(..))));
 }
