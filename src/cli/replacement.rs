@@ -18,7 +18,7 @@ fn word_steps(node: &NodeId, state: NodeState, is_leaving: bool) -> String {
         steps.push(format!("Make sure that the host is off, then run `{}`.", Act::Attest(node.clone())));
     }
     steps.push(format!(
-        "Run `quorate join-token`, and on the new host `sudo quorate join TOKEN --name {node}`. Another name works too."
+        "Run `quorate join-token --nodes 1`, and on the new host `sudo quorate join TOKEN --name {node}`. Another name works too."
     ));
     if !is_leaving {
         steps.push(format!("If no new host takes the name {node}, run `{}`.", Act::Leave(node.clone())));
@@ -31,6 +31,12 @@ fn word_steps(node: &NodeId, state: NodeState, is_leaving: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_advised_token_serves_for_one_host() {
+        let text = word_steps(&NodeId::new("n3").unwrap(), NodeState::Lost, false);
+        assert!(text.contains("`quorate join-token --nodes 1`"), "{text}");
+    }
 
     #[test]
     fn steps_that_are_done_are_not_advised_again() {
