@@ -90,7 +90,7 @@ pub(super) fn format_outside_needs(view: &ClusterView, filter: &str) -> String {
             1..=MAX_NAMED_USERS => named,
             all => format!("{named} and {} more", all - MAX_NAMED_USERS),
         };
-        table.add_match(filter, need, [need.name.clone(), users, need.kind.advise().to_owned()]);
+        table.add_match(filter, need, [need.name.clone(), users, need.advise().to_owned()]);
     }
     format!(
         "\nwhat no backup brings back after the loss of all hosts:\n{}",

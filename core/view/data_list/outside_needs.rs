@@ -10,6 +10,9 @@ use serde::Serialize;
 use super::model::CoverStatus;
 use crate::model::ClusterView;
 
+/// How the names of the images that a deploy builds begin.
+const BUILT_IMAGES: &str = "localhost/quorate-build/";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OutsideNeedKind {
@@ -22,23 +25,6 @@ pub enum OutsideNeedKind {
     Unit,
 }
 
-impl OutsideNeedKind {
-    pub fn advise(self) -> &'static str {
-        match self {
-            Self::FolderRepository => {
-                "this repository is a folder: keep it on storage that outlives the hosts"
-            }
-            Self::SftpKey => "keep the SSH key and the known_hosts entry for this repository elsewhere",
-            Self::Image => {
-                "no registry offered this image to all nodes: push it, or keep its source or login"
-            }
-            Self::HostFile => "it is read from the host: keep a copy elsewhere",
-            Self::Program => "install this program on the new hosts",
-            Self::Unit => "install this unit and its data on the new hosts",
-        }
-    }
-}
-
 /// Something that does not come back from a repository. Scripts rely on the field names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct OutsideNeed {
@@ -46,6 +32,28 @@ pub struct OutsideNeed {
     pub name: String,
     /// The services and jobs that need it. Empty for the cluster's repository, unless a file names it too.
     pub services: BTreeSet<ServiceName>,
+}
+
+impl OutsideNeed {
+    pub fn advise(&self) -> &'static str {
+        match self.kind {
+            OutsideNeedKind::FolderRepository => {
+                "this repository is a folder: keep it on storage that outlives the hosts"
+            }
+            OutsideNeedKind::SftpKey => {
+                "keep the SSH key and the known_hosts entry for this repository elsewhere"
+            }
+            OutsideNeedKind::Image if self.name.starts_with(BUILT_IMAGES) => {
+                "it was built on the cluster: keep its source, and deploy that with --pull"
+            }
+            OutsideNeedKind::Image => {
+                "no registry offered this image to all nodes: push it, or keep its source or login"
+            }
+            OutsideNeedKind::HostFile => "it is read from the host: keep a copy elsewhere",
+            OutsideNeedKind::Program => "install this program on the new hosts",
+            OutsideNeedKind::Unit => "install this unit and its data on the new hosts",
+        }
+    }
 }
 
 impl ClusterView {
@@ -109,6 +117,9 @@ fn find_main_program(command: &[String]) -> Option<&str> {
 fn find_program<'a>(spec: &'a ServiceSpec, command: &'a [String]) -> Option<(OutsideNeedKind, &'a str)> {
     if let Some(database) = &spec.database {
         return Some((OutsideNeedKind::Program, database.kind.name()));
+    }
+    if spec.front.is_some() {
+        return Some((OutsideNeedKind::Program, "caddy"));
     }
     let program = find_main_program(command)?;
     // A relative path leads into the artifact or to a configuration, and the path under /proc to Quorate itself.

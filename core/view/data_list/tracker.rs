@@ -20,6 +20,8 @@ pub(crate) struct DataListTracker {
     seen_stacks: RecordTable<ServiceName, StackRecord>,
     /// The cluster's repository, its schedule, and whether it is only read.
     seen_settings: (Option<String>, Option<String>, bool),
+    /// Whether the cluster is on its first host, and the sizes of the services that have yet to grow.
+    seen_growth: (bool, Vec<(ServiceName, u32)>),
 }
 
 impl DataListTracker {
@@ -38,6 +40,12 @@ impl DataListTracker {
             self.seen_settings = settings;
             // The rows of their instances' data show the repository and the schedule too.
             outdated.extend(state.data.keys().map(|slot| slot.service.clone()));
+            changed.extend(self.declared.keys().cloned());
+        }
+        let sizes = state.reduced_sizes.iter().map(|(name, size)| (name.clone(), *size));
+        let growth = (state.is_on_first_host(), Vec::from_iter(sizes));
+        if self.seen_growth != growth {
+            self.seen_growth = growth;
             changed.extend(self.declared.keys().cloned());
         }
         for name in changed {

@@ -209,3 +209,30 @@ fn a_rebuilt_cluster_with_too_few_hosts_names_the_command_that_ends_its_wait() {
     site.scene.ok(Command::Uncordon { node: first });
     assert_eq!(find_wait(site.scene.view(None)), None);
 }
+
+#[test]
+fn a_front_needs_caddy_and_a_built_image_needs_its_source() {
+    let text = "name: front\nfront: {role: single}\n---\n\
+                name: web\nexecutor: docker\nspec: {image: 'localhost/quorate-build/shop/web:1', pull: never}";
+    let specs = parse_services(text, &SpecDefaults::default()).unwrap();
+    let needs = crate::group_outside_needs(specs.iter(), None, &|_, _| false);
+    let [image, program] = &needs[..] else { panic!("{needs:?}") };
+    assert!(image.advise().starts_with("it was built on the cluster"), "{}", image.advise());
+    assert_eq!((program.kind, program.name.as_str()), (OutsideNeedKind::Program, "caddy"));
+}
+
+#[test]
+fn standby_copies_count_once_a_second_host_has_joined() {
+    let mut site = ListedSite { scene: Scene::new(&["n1"]), builder: ViewBuilder::default() };
+    let [first, second] = ["n1", "n2"].map(|name| {
+        let mut node = admission(name);
+        env!("CARGO_PKG_VERSION").clone_into(&mut node.facts.release);
+        node
+    });
+    site.scene.ok(Command::UpdateNode(first.facts));
+    site.scene.ok(Command::RaiseLevel { to: FeatureLevel::NEWEST });
+    site.scene.deploy("db", "state: {dir: data, copies: 1}");
+    assert_eq!(site.list(), ["data none none"]);
+    site.scene.ok(Command::AdmitNode(second));
+    assert_eq!(site.list(), ["data planned none"]);
+}
