@@ -35,6 +35,8 @@ pub fn upgrade_status(view: &ClusterView) -> UpgradeStatus {
     let can_finish = behind.is_empty() && FeatureLevel::of_release(&newest) > view.cluster.level;
     let away: Vec<&NodeId> =
         nodes.iter().filter(|node| node.state != NodeState::Alive).map(|node| &node.name).collect();
+    let how =
+        format!("Install {newest} there, and restart Quorate unless the package does. Services keep running");
     let next = match behind.first() {
         Some(_) if away.iter().any(|node| view.awaits_rejoin(node)) => {
             "first rejoin or remove the nodes that the recovery left behind; see `quorate why cluster`"
@@ -44,20 +46,17 @@ pub fn upgrade_status(view: &ClusterView) -> UpgradeStatus {
             format!("wait until {} is back before you upgrade another node", join_with_and(away))
         }
         Some(node) if node.leader => {
-            format!(
-                "upgrade {}: it leads, so it comes last. Stop its node and start {newest} there",
-                node.name
-            )
+            format!("upgrade {}: it leads, so it comes last. {how}", node.name)
         }
         Some(node) => {
-            format!("upgrade {}: stop its node and start {newest} there; services run on", node.name)
+            format!("upgrade {}: it runs {}. {how}", node.name, node.release)
         }
         None if can_finish => format!(
-            "every node runs {newest}. A node can still go back to {} until something new is used; \
-             `quorate version --finish-upgrade` settles on {newest} now",
+            "every node runs {newest}. A node can still go back to {} until you use a new feature; \
+             to rule that out now, run `quorate version --finish-upgrade`",
             view.cluster.level.first_release()
         ),
-        None => "nothing is left to upgrade".to_owned(),
+        None => format!("every node runs {newest}, and no upgrade is in progress"),
     };
     UpgradeStatus {
         mixed: !behind.is_empty(),

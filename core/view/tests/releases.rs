@@ -28,3 +28,9 @@ fn an_upgrade_goes_node_by_node_and_ends_with_the_leader() {
     assert!(!view.verdict.sentence.contains("Mixed"), "{}", view.verdict.sentence);
     assert!(done.can_finish && done.next.contains("can still go back to 0.1"), "{}", done.next);
 }
+
+#[test]
+fn equal_releases_are_not_said_to_be_the_latest() {
+    let (_, status) = of(["0.1.0"; 3]);
+    assert_eq!(status.next, "every node runs 0.1.0, and no upgrade is in progress");
+}
