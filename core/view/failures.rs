@@ -58,6 +58,15 @@ pub(super) fn find_failure_problems(
     repeats.into_iter().chain(change).collect()
 }
 
+/// The same advice serves for one failure and for a series, so that a notification does not depend on when it is sent.
+pub(crate) fn advise_on_failure(slot: &str, kind: Option<ExitKind>) -> String {
+    if kind == Some(ExitKind::OutOfMemory) {
+        "raise that limit, or find out why the program needs more memory".to_owned()
+    } else {
+        format!("read its output: quorate logs {slot}")
+    }
+}
+
 fn find_repeated_exits(ctx: &ViewContext<'_>, service: &ServiceRecord) -> Option<Problem> {
     let name = &service.spec.name;
     let recent = ctx.state.runs.range(slot_range(name)).filter(|(slot, runs)| {
@@ -76,13 +85,10 @@ fn find_repeated_exits(ctx: &ViewContext<'_>, service: &ServiceRecord) -> Option
         0 => String::new(),
         more => format!(" ({} too)", format_count(more, "other instance fails", "other instances fail")),
     };
-    let (limit, remedy) = match end {
-        RunEnd::Exited(reason) if reason.kind == ExitKind::OutOfMemory => (
-            service.spec.workload.limits().memory.map(|limit| format!(" of {limit}")).unwrap_or_default(),
-            "raise that limit, or find out why the program needs more memory".to_owned(),
-        ),
-        _ => (String::new(), format!("read its output: quorate logs {slot}")),
-    };
+    let kind = if let RunEnd::Exited(reason) = end { Some(reason.kind) } else { None };
+    let limit = service.spec.workload.limits().memory.filter(|_| kind == Some(ExitKind::OutOfMemory));
+    let limit = limit.map(|limit| format!(" of {limit}")).unwrap_or_default();
+    let remedy = advise_on_failure(&slot.to_string(), kind);
     let cause = format!("{slot} has failed {series}{others}; last time it {end}{limit}");
     let problem = Problem::of_service(name, ProblemKind::RepeatedExits, cause);
     Some(problem.with_remedy(remedy).with_count(series.count).with_start(series.first))

@@ -24,8 +24,11 @@ fn find_workload(spell: &TopicSpell) -> Option<&ServiceName> {
 
 fn describe_cause((topic, spell): FallenTopic<'_>) -> String {
     let finding = &spell.finding;
-    let cause =
-        finding.crash.as_ref().filter(|_| topic.aspect != AlertAspect::DoubleRun).unwrap_or(&finding.cause);
+    let cause = finding
+        .crash
+        .as_ref()
+        .filter(|_| topic.aspect != AlertAspect::DoubleRun)
+        .map_or(&finding.cause, |crash| &crash.cause);
     match &finding.subject {
         ProblemSubject::Node(node) if topic.is_loss() && !spell.is_present => format!("{node} was away"),
         ProblemSubject::Service(name) => {
@@ -118,9 +121,9 @@ fn describe_group(view: &ClusterView, group: &[FallenTopic<'_>], title: &str) ->
     let mut line = if facts.is_empty() { String::new() } else { facts.join(": ") + ". " };
     let finding = &spell.finding;
     line += "Next: ";
-    line += &match (&finding.remedy, &finding.subject) {
+    let remedy = finding.remedy.as_ref().or(finding.crash.as_ref().map(|crash| &crash.remedy));
+    line += &match (remedy, &finding.subject) {
         (Some(remedy), _) => shorten_at_word(remedy, MAX_CAUSE),
-        (None, ProblemSubject::Service(name)) if finding.crash.is_some() => format!("quorate logs {name}"),
         (None, ProblemSubject::Service(name) | ProblemSubject::Job(name)) => format!("quorate why {name}"),
         (None, ProblemSubject::Node(node)) => format!("quorate why {node}"),
         (None, _) => "quorate status".to_owned(),

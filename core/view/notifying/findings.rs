@@ -11,6 +11,7 @@ use quorate_state::event::Severity;
 use quorate_state::incident_ledger::{AlertAspect, AlertTopic};
 
 use crate::failed_requests::{ALL_REQUESTS_FAIL, SHORTEST_FAILURE, are_requests_failing};
+use crate::failures::advise_on_failure;
 use crate::incidents::serving::{find_client_obstacle, is_down, list_instances, measure_failed_checks};
 use crate::model::{ClusterView, InstanceState, InstanceView, ServiceView};
 use crate::problem::{ProblemKind, ProblemSubject};
@@ -27,8 +28,7 @@ pub(crate) struct TopicFinding {
     pub is_degraded: bool,
     /// For an outage: the version of the service.
     pub version: Option<Version>,
-    /// How an instance of the service has failed, with its last line of output.
-    pub crash: Option<String>,
+    pub crash: Option<CrashFinding>,
     /// For how long it has probably been so when a view first shows it.
     pub detection_time: Millis,
     /// True for the planned stop of a service that has no clients.
@@ -38,6 +38,13 @@ pub(crate) struct TopicFinding {
     /// True if the fronts confirm the outage.
     pub has_failed_visitors: bool,
     pub failed_runs: u64,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct CrashFinding {
+    /// How an instance of the service has failed, with its last line of output.
+    pub cause: String,
+    pub remedy: String,
 }
 
 impl TopicFinding {
@@ -204,10 +211,13 @@ fn find_failed_probe(view: &ClusterView, service: &ServiceView) -> Option<(Strin
     is_outage.then(|| (problem.cause.clone(), FAILURE_PATIENCE))
 }
 
-fn describe_crash(instance: &InstanceView) -> Option<String> {
+pub(crate) fn describe_crash(instance: &InstanceView) -> Option<CrashFinding> {
     let exit =
         instance.exit.as_ref().filter(|_| instance.observed && instance.state == InstanceState::Failed)?;
     let reason = ExitReason { kind: exit.kind, code: exit.code, signal: exit.signal };
     let output = instance.output.last().map(|line| format!("; it wrote: {line}")).unwrap_or_default();
-    (!reason.was_ended_by_host()).then(|| format!("{} {reason}{output}", instance.slot))
+    (!reason.was_ended_by_host()).then(|| CrashFinding {
+        cause: format!("{} {reason}{output}", instance.slot),
+        remedy: advise_on_failure(&instance.slot, Some(exit.kind)),
+    })
 }

@@ -166,3 +166,13 @@ fn wording_of_the_stage_of_many_services_names_the_one_that_is_starting() {
     assert_eq!(stage.line, "1 of 20 services ready; s7/0 runs on n1, and is not healthy yet");
     assert!(stage.reason.starts_with("s7: ") && !stage.reason.contains("s8"), "{}", stage.reason);
 }
+
+#[test]
+fn the_first_crash_already_has_the_advice_of_a_series() {
+    let mut s = Scene::new(&["n1"]);
+    s.deploy("web", "");
+    s.runs("web/0", "n1", InstancePhase::Exited(exited(ExitKind::Failed, Some(3))), Health::Unchecked);
+    let view = s.view(None);
+    let crash = crate::notifying::findings::describe_crash(view.instances.values().next().unwrap());
+    assert_eq!(crash.unwrap().remedy, "read its output: quorate logs web/0");
+}
