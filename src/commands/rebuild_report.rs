@@ -8,6 +8,7 @@ use quorate_model::database::DatabaseKind;
 use quorate_model::own_folders::lies_in;
 use quorate_model::spec::{MaxLoss, ServiceSpec};
 use quorate_model::text::clean_line;
+use quorate_model::units::WallMs;
 use quorate_state::command::JobAction;
 use quorate_state::{Act, ServiceRecord, State};
 use quorate_view::{OutsideNeed, OutsideNeedKind, format_count, group_outside_needs};
@@ -156,11 +157,31 @@ fn advise_on_start(lost: &State, new: &State, service: &ServiceRecord) -> Option
         return Some(format!("{name} is stopped until you run `{}`", Act::Start(name.clone())));
     }
     let finished = new.finished_run(&name.first_slot()).filter(|_| !service.is_job())?;
-    let newest = lost.find_backups(&service.spec.stack_owner()?.first_slot())?.backups.first()?;
-    (newest.at < finished.at).then(|| {
+    // A migration often writes to a database outside its project, so all restored data count.
+    let newest = new.lost_data.keys().map(|slot| Some(lost.find_backups(slot)?.backups.first()?.at));
+    may_lack_work(newest, finished.at).then(|| {
         format!(
             "{name} has finished, but the backup may be older than its work; to repeat it, run `{}`",
             Act::Restart(name.clone())
         )
     })
+}
+
+/// A backup causes no new snapshot, so data for which the snapshot lists none may have one of any age.
+fn may_lack_work(newest_backups: impl IntoIterator<Item = Option<WallMs>>, finished: WallMs) -> bool {
+    newest_backups.into_iter().any(|newest| newest.is_none_or(|at| at < finished))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finished_work_is_in_doubt_unless_all_backups_are_known_to_be_newer() {
+        let (older, finished, newer) = (Some(WallMs(1)), WallMs(2), Some(WallMs(3)));
+        assert!(may_lack_work([None], finished));
+        assert!(may_lack_work([newer, older], finished));
+        assert!(!may_lack_work([newer, newer], finished));
+        assert!(!may_lack_work([], finished));
+    }
 }
