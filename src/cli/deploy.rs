@@ -27,7 +27,7 @@ use crate::front_wait::wait_for_fronts;
 use crate::host_labels::note_on_hosts;
 use crate::import::builds::BuildFlags;
 use crate::import::deploy::{ImportedDeploy, WantedNotes};
-use crate::import::existing_data::DataIntake;
+use crate::import::existing_data::{DataIntake, IntakeMode};
 use crate::import::restriction::ProjectKey;
 use crate::import::{ForeignFiles, GivenFiles, TranslationArgs};
 use crate::output_format::{OutputFormat, print, print_note};
@@ -175,7 +175,7 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
     if let GivenFiles::Foreign(files) = &mut given
         && may_build
     {
-        let (checked, _) = check_import(client, files, &args, WantedNotes::None).await?;
+        let (checked, _) = check_import(client, files, &args, IntakeMode::Copy, WantedNotes::None).await?;
         checked.build_images(files, args.build_flags()).await?;
     }
     let known_gaps = KnownBackupGaps::fetch(client, &described).await;
@@ -299,7 +299,8 @@ async fn submit_files(
     let (text, leftovers, intake) = match given {
         GivenFiles::Own(text) => (&*text, find_leftovers(client, text, args).await?, DataIntake::default()),
         GivenFiles::Foreign(files) => {
-            let (checked, leftovers) = check_import(client, files, args, WantedNotes::New).await?;
+            let (checked, leftovers) =
+                check_import(client, files, args, IntakeMode::Copy, WantedNotes::New).await?;
             request.project.clone_from(&checked.project);
             request.commit = files.find_commit().unwrap_or_default();
             let (text, intake) = checked.store_files(client, &mut request).await?;
@@ -395,10 +396,11 @@ async fn check_import(
     client: &mut ApiClient,
     files: &mut ForeignFiles,
     args: &FileArgs,
+    mode: IntakeMode,
     notes: WantedNotes,
 ) -> Result<(ImportedDeploy, UnlistedServices), ApiError> {
-    ImportedDeploy::check(client, files, args.begin_request(), args.prune, args.ignore_existing_data, notes)
-        .await
+    let mode = if args.ignore_existing_data { IntakeMode::Ignore } else { mode };
+    ImportedDeploy::check(client, files, args.begin_request(), args.prune, mode, notes).await
 }
 
 /// One file is often only a part of its group, so it is compared with the group only on request.
@@ -466,7 +468,8 @@ pub(super) async fn plan_deploy(client: &mut ApiClient, args: FileArgs) -> Resul
             (plan, has_changes, leftovers)
         }
         GivenFiles::Foreign(mut files) => {
-            let (checked, leftovers) = check_import(client, &mut files, &args, WantedNotes::All).await?;
+            let (checked, leftovers) =
+                check_import(client, &mut files, &args, IntakeMode::Plan, WantedNotes::All).await?;
             let notes = Vec::from_iter(checked.imported().services.iter().filter_map(note_on_hosts));
             with_cockpit(|call| call.deploy.project = checked.project.parse().ok());
             let (mut plan, has_changes) = checked.complete_plan(client, &files, args.build_flags()).await?;

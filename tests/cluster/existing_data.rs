@@ -71,6 +71,9 @@ fn the_volumes_and_folders_of_a_project_are_copied_in_once_and_follow_it_to_anot
     };
     let option = ["--folders-as-volumes"];
 
+    let early = run(0, "plan", &option).unwrap();
+    assert!(early.contains(&format!("docker compose -p {name} stop")), "{early}");
+    assert!(early.contains("into the volume rows"), "{early}");
     let refusal = run(0, "deploy", &option).unwrap_err();
     assert!(refusal.contains(&format!("docker compose -p {name} stop")), "{refusal}");
     run_to_success(Command::new("docker").args(["stop", "-t", "0", &format!("{name}-db-1")]));

@@ -19,7 +19,7 @@ use quorate_proto::{
 use quorate_view::ClusterView;
 
 use super::builds::{BuildFlags, ProjectBuilds};
-use super::existing_data::{DataIntake, has_node_here};
+use super::existing_data::{DataIntake, IntakeMode, has_node_here};
 use super::host::find_local_node;
 use super::shown_notes::ShownNotes;
 use super::{ForeignFiles, print_notes, shorten_path};
@@ -183,7 +183,7 @@ impl ImportedDeploy {
         files: &mut ForeignFiles,
         flags: DeployServiceRequest,
         prune: bool,
-        ignores_data: bool,
+        intake_mode: IntakeMode,
         wanted_notes: WantedNotes,
     ) -> Result<(Self, UnlistedServices), ApiError> {
         let fetched = fetch_view(client, false).await?;
@@ -283,7 +283,7 @@ impl ImportedDeploy {
             let data_dir = client.data_dir.as_deref();
             let mut found = Vec::new();
             intake =
-                DataIntake::survey(&imported, &folder, &fetched, data_dir, ignores_data, &mut found).await?;
+                DataIntake::survey(&imported, &folder, &fetched, data_dir, intake_mode, &mut found).await?;
             if files.key.is_none() {
                 notes.extend(found);
             } else if !intake.list_steps().is_empty() {

@@ -171,11 +171,21 @@ pub(crate) struct DataIntake {
     lock: Option<File>,
 }
 
+/// What a command wants to do with the project's data on this host.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IntakeMode {
+    Copy,
+    /// Only describes the copies, so the data may still be in use.
+    Plan,
+    Ignore,
+}
+
 /// What the decisions about one deploy's volumes rest on.
 struct IntakeSurvey<'a> {
     imported: &'a Imported,
     view: &'a ClusterView,
     node: Option<NodeHere>,
+    mode: IntakeMode,
 }
 
 impl DataIntake {
@@ -185,12 +195,13 @@ impl DataIntake {
         folder: &Path,
         fetched: &FetchedView,
         data_dir: Option<&Path>,
-        is_ignored: bool,
+        mode: IntakeMode,
         notes: &mut Vec<String>,
     ) -> Result<Self, ApiError> {
-        let survey = IntakeSurvey { imported, view: &fetched.view, node: NodeHere::find(data_dir, fetched) };
+        let survey =
+            IntakeSurvey { imported, view: &fetched.view, node: NodeHere::find(data_dir, fetched), mode };
         let target = survey.node.as_ref().and_then(|node| Some((node.name.clone(), node.folders.clone()?)));
-        if is_ignored {
+        if mode == IntakeMode::Ignore {
             return Ok(Self { target, discards: survey.list_unused_copies(), ..Self::default() });
         }
         let engine = survey.read_engine(notes).await?;
@@ -441,7 +452,16 @@ impl IntakeSurvey<'_> {
                 "to start from them and keep the other data too, give the project another name",
             ));
         }
-        match self.check_copy(data, summary, engine) {
+        let checked =
+            self.check_copy(data, summary).and_then(|copy| match self.describe_writer(data, engine) {
+                Some((why, remedy)) if self.mode == IntakeMode::Plan && !is_empty => {
+                    notes.push(format!("a deploy cannot copy {title} while {why}; {remedy}"));
+                    Ok(copy)
+                }
+                Some(obstacle) => Err(obstacle),
+                None => Ok(copy),
+            });
+        match checked {
             // The operator may have given an empty folder to the container's user, and its copy keeps that owner.
             Ok(copy) => Ok((!is_empty || data.is_folder_of_project).then_some(copy)),
             Err(_) if is_empty => Ok(None),
@@ -451,16 +471,30 @@ impl IntakeSurvey<'_> {
         }
     }
 
+    /// Says what still writes to the data, and how to stop it.
+    fn describe_writer(&self, data: &FoundData, engine: &EngineContents) -> Option<(String, String)> {
+        let slot = &data.place.slot;
+        if self.view.services.get(&slot.service).is_some_and(|it| !it.stopped) {
+            let group = self.find_new_spec(slot).and_then(|spec| spec.group.as_ref());
+            let remedy = group.map(|group| format!("first run `quorate stop --group {group} --wait`"));
+            return Some((format!("{} is running", slot.service), remedy.unwrap_or_default()));
+        }
+        let writer = engine.find_writer(&data.path)?;
+        let remedy = match writer.project {
+            Some(project) => format!("first run `docker compose -p {project} stop`"),
+            None => "first stop that container, or its service".to_owned(),
+        };
+        Some((format!("the container {} still runs and writes to it", writer.name), remedy))
+    }
+
     /// Returns the copy, or else the obstacle with its remedy.
     fn check_copy(
         &self,
         data: &FoundData,
         summary: anyhow::Result<TreeStamp>,
-        engine: &EngineContents,
     ) -> Result<VolumeCopy, (String, String)> {
         let obstacle = |why: &str, remedy: &str| Err((why.to_owned(), remedy.to_owned()));
         let slot = &data.place.slot;
-        let service = &slot.service;
         let Some(node) = &self.node else {
             if is_beside_root_node() {
                 return obstacle(
@@ -512,21 +546,6 @@ impl IntakeSurvey<'_> {
                 &format!("its other data are on {home}"),
                 &format!("first run `quorate migrate {slot} --to {name}`"),
             );
-        }
-        let stop_group = self
-            .find_new_spec(slot)
-            .and_then(|spec| spec.group.as_ref())
-            .map(|group| format!("first run `quorate stop --group {group} --wait`"));
-        let stop_group = stop_group.unwrap_or_default();
-        if self.view.services.get(service).is_some_and(|it| !it.stopped) {
-            return obstacle(&format!("{service} is running"), &stop_group);
-        }
-        if let Some(writer) = engine.find_writer(&data.path) {
-            let remedy = match writer.project {
-                Some(project) => format!("first run `docker compose -p {project} stop`"),
-                None => "first stop that container, or its service".to_owned(),
-            };
-            return obstacle(&format!("the container {} still runs and writes to it", writer.name), &remedy);
         }
         Ok(VolumeCopy {
             original: data.path.clone(),
