@@ -165,6 +165,10 @@ async fn build_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Resul
             && matches!(&problem.subject, ProblemSubject::Service(name) if deploy.includes(name))
     });
     lines.extend(unprotected.take(MAX_SHOWN).map(|problem| format!("{}.", clean_line(&problem.describe()))));
+    // Nobody expects a failover from a single host.
+    if view.standing.voters == 1 && fetch_local_table(client, ViewTable::Nodes).await?.view.nodes.len() == 1 {
+        return Ok(lines);
+    }
     let movable = Vec::from_iter(services.into_iter().filter(|service| !service.spec.is_on_every_node()));
     let stack = DeployedStack { view: &view, services: movable, is_compose: deploy.is_compose };
     if !is_running {
@@ -445,7 +449,7 @@ impl DeployedStack<'_> {
     fn describe_death(&self, node: &NodeId, loss: &NodeLoss) -> Vec<String> {
         if loss.costs_quorum {
             return vec![format!(
-                "If {node} dies, the cluster loses its quorum and nothing starts elsewhere. A failover needs three live voters."
+                "If {node} dies, nothing starts elsewhere, because a failover needs a majority of the voters; see `quorate nodes`."
             )];
         }
         let stuck = Vec::from_iter(loss.instances.iter().filter(|instance| !instance.is_replaced()));
