@@ -41,6 +41,9 @@ pub struct ProjectSource {
     pub stored: BTreeSet<String>,
     /// For each configuration, the version that was made from these files; 0 until it is stored.
     pub config_versions: BTreeMap<String, u64>,
+    /// Set if the files came from a restricted deploy: the repositories of images that its key may use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub images_of_key: Option<Vec<String>>,
 }
 
 /// The options of the translation that do not come from the cluster.

@@ -205,13 +205,9 @@ impl ImportedDeploy {
             .and_then(|file| file.path.rsplit_once('/'))
             .map(|(folder, _)| Path::new(folder).to_owned());
         let (mut imported, mut notes) = files.translate(node.clone())?;
-        if let Some(key) = files.key.clone() {
+        if let Some(key) = files.find_author_key() {
             let facts = key.gather_facts(client, &fetched.view, &imported, files.archive.as_deref()).await?;
-            files.options.restriction = Some(facts);
-            let judged = files.translate(node.clone());
-            // The next check needs fresh facts.
-            files.options.restriction = None;
-            (imported, notes) = judged?;
+            (imported, notes) = files.translate_restricted(node.clone(), facts, imported)?;
         }
         let unedited = files.keep_unedited(&mut imported)?;
         files.record_configs(&imported);
@@ -284,7 +280,7 @@ impl ImportedDeploy {
             let mut found = Vec::new();
             intake =
                 DataIntake::survey(&imported, &folder, &fetched, data_dir, intake_mode, &mut found).await?;
-            if files.key.is_none() {
+            if files.find_author_key().is_none() {
                 notes.extend(found);
             } else if !intake.list_steps().is_empty() {
                 let reason = "a restricted deploy may not copy data of this host into a volume";

@@ -258,7 +258,10 @@ async fn put_secret(
 
 #[cfg(test)]
 mod tests {
+    use quorate_import::DeployRestriction;
+
     use super::*;
+    use crate::import::restriction::ProjectKey;
 
     const PROJECT: &str = "name: shop\nservices:\n  web:\n    build: .\n    env_file: [.env]\n    \
                            volumes: ['./site.conf:/etc/site.conf:ro']\n";
@@ -338,5 +341,35 @@ mod tests {
             let (imported, kept, _) = edit_release(".env", text).unwrap();
             assert_eq!(imported.notes.iter().filter(|remark| !kept.has_remark(remark)).count(), count);
         }
+    }
+
+    #[test]
+    fn an_edited_variable_gives_the_files_of_a_restricted_key_no_new_rights() {
+        let folder = tempfile::tempdir().unwrap();
+        let text = "name: shop\nservices:\n  web:\n    image: nginx\n    privileged: ${SHOP_DEBUG:-false}\n";
+        let variables = folder.path().join(".env");
+        std::fs::write(folder.path().join("compose.yaml"), text).unwrap();
+        std::fs::write(&variables, "SPEED=slow\n").unwrap();
+        let args = TranslationArgs::default();
+        let GivenFiles::Foreign(mut first) = args.read_files(&[folder.path().to_owned()]).unwrap() else {
+            panic!("not Compose")
+        };
+        first.key = Some(ProjectKey { project: "shop".to_owned(), allowed_images: Vec::new() });
+        let deployed = first.translate("n1".to_owned()).unwrap().0.services;
+        let released = ProjectSource { project: "shop".to_owned(), ..*first.source.unwrap() };
+        let edit = |text: &str| {
+            let edited = released.with_edit(variables.to_str().unwrap(), text);
+            let edit = ProjectEdit { released: released.clone(), edited, stored_variables: None };
+            let mut files = args.take_edit(Box::new(edit)).unwrap();
+            files.options.deployed.clone_from(&deployed);
+            let project = files.find_author_key().unwrap().project;
+            let facts =
+                DeployRestriction { project, deployed: deployed.clone(), ..DeployRestriction::default() };
+            let unjudged = files.translate("n1".to_owned()).unwrap().0;
+            files.translate_restricted("n1".to_owned(), facts, unjudged).map(|_| files.source.unwrap())
+        };
+        assert!(edit("SPEED=fast\n").unwrap().images_of_key.is_some(), "the next edit is restricted too");
+        let refusal = edit("SHOP_DEBUG=true\n").unwrap_err().message;
+        assert!(refusal.contains("a restricted deploy may not"), "{refusal}");
     }
 }

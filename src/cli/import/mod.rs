@@ -343,7 +343,9 @@ impl ForeignFiles {
         let imported = import_files(self.format, &self.files, &self.options, Some(&host))
             .map_err(|refusals| refusal_error(&refusals))?;
         if self.is_compose() {
-            self.source = Some(Box::new(host.into_source(&self.files, &self.options, &imported)));
+            let mut source = host.into_source(&self.files, &self.options, &imported);
+            source.images_of_key = self.find_author_key().map(|key| key.allowed_images);
+            self.source = Some(Box::new(source));
         }
         let mut notes = Vec::from_iter(imported.notes.iter().map(describe_remark));
         if let [only] = &self.files[..]

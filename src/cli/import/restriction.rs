@@ -9,6 +9,7 @@ use quorate_proto::error::ApiError;
 use quorate_proto::{ConfigName, PutConfigRequest};
 use quorate_view::{ClusterView, SOURCE_PREFIX};
 
+use super::ForeignFiles;
 use super::archive::ProjectArchive;
 use super::builder::ImageBuilder;
 use super::builds::has_deployed_sources;
@@ -49,7 +50,8 @@ impl ProjectKey {
         archive: Option<&ProjectArchive>,
     ) -> Result<DeployRestriction, ApiError> {
         self.check_deployed(view)?;
-        let unchanged = imported.builds.iter().filter(|build| has_deployed_sources(build, archive));
+        let unchanged =
+            imported.builds.iter().filter(|build| archive.is_some() && has_deployed_sources(build, archive));
         let mut facts = DeployRestriction {
             project: self.project.clone(),
             allowed_images: self.allowed_images.clone(),
@@ -63,7 +65,12 @@ impl ProjectKey {
             unchanged_builds: unchanged.map(|build| build.service.clone()).collect(),
             ..DeployRestriction::default()
         };
-        facts.local_images = list_local_images().await.map_err(|error| ApiError::from_error(&error))?;
+        facts.local_images = match list_local_images().await {
+            Ok(images) => images,
+            // An edit may be made on a machine without an engine.
+            Err(_) if archive.is_none() => BTreeSet::new(),
+            Err(error) => return Err(ApiError::from_error(&error)),
+        };
         let own = BTreeSet::from_iter(
             view.list_specs().filter(|spec| facts.includes(spec)).map(|spec| spec.name.to_string()),
         );
@@ -96,6 +103,45 @@ impl ProjectKey {
             }
         }
         Ok(facts)
+    }
+}
+
+impl ForeignFiles {
+    /// The key that has sent these files. Its restriction also holds for an admin's edit, because the files were judged
+    /// only with the variables of that time: `privileged: ${DEBUG:-false}` passes until somebody sets `DEBUG`.
+    pub(super) fn find_author_key(&self) -> Option<ProjectKey> {
+        let Some(edit) = &self.edit else { return self.key.clone() };
+        let allowed_images = edit.released.images_of_key.clone()?;
+        Some(ProjectKey { project: edit.released.project.clone(), allowed_images })
+    }
+
+    /// `unjudged` is the translation without a restriction.
+    pub(super) fn translate_restricted(
+        &mut self,
+        node: String,
+        mut facts: DeployRestriction,
+        mut unjudged: Imported,
+    ) -> Result<(Imported, Vec<String>), ApiError> {
+        if self.edit.is_some() {
+            // An edit builds nothing, and has only placeholders of the files that it keeps.
+            facts.unchanged_builds.extend(unjudged.builds.iter().map(|build| build.service.clone()));
+            let mut kept = Vec::from_iter(unjudged.configs.iter().map(|file| file.name.clone()));
+            self.keep_unedited(&mut unjudged)?;
+            kept.retain(|name| unjudged.configs.iter().all(|file| file.name != *name));
+            facts.unchanged_configs.extend(kept);
+        }
+        self.options.restriction = Some(facts);
+        let judged = self.translate(node);
+        // The next check needs fresh facts.
+        self.options.restriction = None;
+        judged.map_err(|mut error| {
+            if self.edit.is_some() {
+                error.message.push_str(
+"\nthese files came from a restricted key, so edits are restricted too; review them and deploy them from Git",
+);
+            }
+            error
+        })
     }
 }
 
