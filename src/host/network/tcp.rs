@@ -8,6 +8,9 @@ use std::time::Duration;
 use rustix::net::sockopt::{set_socket_linger, set_tcp_quickack};
 use tokio::net::{TcpSocket, TcpStream};
 
+/// For how long Linux holds back the last packet of a handshake.
+const MAX_ACK_DELAY: Duration = Duration::from_millis(200);
+
 fn open_socket(to: SocketAddr) -> io::Result<TcpSocket> {
     if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
 }
@@ -15,10 +18,24 @@ fn open_socket(to: SocketAddr) -> io::Result<TcpSocket> {
 /// Succeeds if something listens there. The last packet of the handshake is held back and replaced by a reset, so the
 /// program gets no connection. Servers log empty connections, and MariaDB bans a host after a hundred of them.
 pub async fn knock(to: SocketAddr) -> io::Result<()> {
+    end_knock(begin_knock(to).await?)
+}
+
+async fn begin_knock(to: SocketAddr) -> io::Result<TcpStream> {
     let socket = open_socket(to)?;
     set_tcp_quickack(&socket, false)?;
     set_socket_linger(&socket, Some(Duration::ZERO))?;
-    socket.connect(to).await.map(drop)
+    socket.connect(to).await
+}
+
+/// If this process has stalled, the kernel has completed the handshake. The connection is then closed in the ordinary
+/// way, because PostgreSQL and others log a reset as an error.
+fn end_knock(stream: TcpStream) -> io::Result<()> {
+    if read_tcp_counters(&stream).is_ok_and(|counters| counters.since_last_ack >= MAX_ACK_DELAY) {
+        set_socket_linger(&stream, None)?;
+    }
+    drop(stream);
+    Ok(())
 }
 
 /// Opens a connection on which neither side sends a packet of more than `mtu` bytes.
@@ -48,6 +65,7 @@ pub struct TcpCounters {
     pub retransmissions: u32,
     /// The largest packet that the kernel expects the path to carry.
     pub mtu: u32,
+    since_last_ack: Duration,
 }
 
 pub fn read_tcp_counters(socket: impl AsFd) -> io::Result<TcpCounters> {
@@ -73,7 +91,11 @@ pub fn read_tcp_counters(socket: impl AsFd) -> io::Result<TcpCounters> {
     if code != 0 {
         return Err(io::Error::last_os_error());
     }
-    Ok(TcpCounters { retransmissions: info.tcpi_total_retrans, mtu: info.tcpi_pmtu })
+    Ok(TcpCounters {
+        retransmissions: info.tcpi_total_retrans,
+        mtu: info.tcpi_pmtu,
+        since_last_ack: Duration::from_millis(info.tcpi_last_ack_recv.into()),
+    })
 }
 
 #[cfg(test)]
@@ -94,5 +116,14 @@ mod tests {
         closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let error = knock(closed.local_addr().unwrap()).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    #[tokio::test]
+    async fn a_knock_that_stalls_until_the_server_has_a_connection_does_not_reset_it() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = begin_knock(listener.local_addr().unwrap()).await.unwrap();
+        let (accepted, _) = listener.accept().unwrap();
+        end_knock(stream).unwrap();
+        assert_eq!(accepted.peek(&mut [0]).unwrap(), 0);
     }
 }
