@@ -190,3 +190,13 @@ fn a_wait_for_an_instance_that_fits_nowhere_names_its_length_and_the_remedy() {
     let advice = "Waiting up to 1s for a node that fits web/1. Ask for fewer replicas";
     cluster.expect_failure("deploy -f web.yaml --wait --timeout 1s", advice);
 }
+
+#[test]
+fn a_deploy_on_a_single_host_forecasts_no_failover() {
+    let cluster = Cluster::formed(1);
+    let file = cluster.dir.path().join("idle.yaml");
+    std::fs::write(&file, "name: idle\nexecutor: process\nspec: {command: [sleep, '600']}\n").unwrap();
+    let output = cluster.run(0, &["deploy", "-f", file.to_str().unwrap(), "--wait"]);
+    let notes = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && !notes.contains("dies") && !notes.contains("death"), "{notes}");
+}
