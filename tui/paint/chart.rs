@@ -3,9 +3,10 @@
 
 use ratatui::layout::Rect;
 
-use crate::graph::share_role;
+use crate::graph::{find_highest, share_role};
+use crate::ink::CellInk;
 use crate::surface::Surface;
-use crate::theme::TextRole;
+use crate::theme::{FADED_DEPTH, TextRole};
 use crate::time_axis::TimeAxis;
 
 /// 100 % in the units `Share` and `Usage`.
@@ -86,12 +87,12 @@ pub struct BarSeries {
 
 impl BarSeries {
     pub fn new(unit: ChartUnit, colour: TextRole, values: Vec<Option<u64>>) -> BarSeries {
-        let top = unit.round_top(values.iter().flatten().copied().max().unwrap_or(0));
+        let top = unit.round_top(find_highest(&values).unwrap_or(0));
         BarSeries { unit, colour, values, top }
     }
 
     pub fn value_in_column(&self, axis: &TimeAxis, column: u16) -> Option<u64> {
-        self.values.get(axis.points_in(column))?.iter().flatten().copied().max()
+        find_highest(self.values.get(axis.points_in(column))?)
     }
 
     /// The last point may have only just begun, so the one before it also counts as current.
@@ -118,24 +119,36 @@ impl BarSeries {
         let top = self.top.max(1);
         // The scale ends at its tick in the middle of the top row, so no bar touches the chart above it.
         let tallest = (8 * u64::from(area.height) - 4).max(6);
+        let theme = canvas.theme;
+        let stride = usize::from(canvas.buf.area.width);
+        let corner = canvas.buf.index_of(area.x, area.bottom() - 1);
+        let cells = canvas.buf.content.as_mut_slice();
+        // A chart has many cells and few shades, so each shade is blended once.
+        let mut shades = [[None; FADED_DEPTH + 1]; 3];
         for column in 0..area.width {
-            let x = area.x + column;
-            let base = (x, area.bottom() - 1);
+            let base = corner + usize::from(column);
             match self.value_in_column(axis, column) {
                 None => {
-                    canvas.buf[base].set_symbol(glyphs.dot).set_style(faint);
+                    cells[base].set_symbol(glyphs.dot).set_style(faint);
                 }
                 Some(value) => {
                     let scaled = value.min(top).saturating_mul(tallest);
-                    let eighths = scaled.div_ceil(top);
+                    let eighths = scaled.div_ceil(top) as usize;
                     // The lowest bar overstates a value that is nearly zero, so there it is faint.
                     let is_trace = scaled < top / 4;
-                    let bright = canvas.theme.chart_style(self.role_of(value));
+                    let role = self.role_of(value);
+                    let shades = match role {
+                        TextRole::Warning => &mut shades[1],
+                        TextRole::Critical => &mut shades[2],
+                        _ => &mut shades[0],
+                    };
                     for row in 0..eighths.div_ceil(8) {
-                        let depth = if is_trace { TRACE_DEPTH } else { (eighths - 8 * row) as usize };
-                        let style = canvas.theme.fade_bar(bright, depth);
-                        let level = glyphs.levels[(eighths - 8 * row).min(8) as usize];
-                        canvas.buf[(x, base.1 - row as u16)].set_char(level).set_style(style);
+                        let left = eighths - 8 * row;
+                        let depth = if is_trace { TRACE_DEPTH } else { left.min(FADED_DEPTH) };
+                        let ink: &CellInk = shades[depth].get_or_insert_with(|| {
+                            CellInk::new(theme.fade_bar(theme.chart_style(role), depth))
+                        });
+                        ink.apply(cells[base - row * stride].set_char(glyphs.levels[left.min(8)]));
                     }
                 }
             }

@@ -11,7 +11,31 @@ pub const FRESH_MS: u64 = 2_000;
 
 /// Makes a foreign text safe to show on one line.
 pub fn clean(text: &str) -> String {
-    clean_line(text)
+    if measure_plain(text).is_some() { text.to_owned() } else { clean_line(text) }
+}
+
+/// Returns the width of a text that has only printable ASCII and the cockpit's usual signs, each one column wide. Nearly
+/// all text is such, and needs neither Unicode's tables nor grapheme segmentation, which would dominate a frame's cost.
+pub(crate) fn measure_plain(text: &str) -> Option<usize> {
+    let mut bytes = text.as_bytes();
+    let mut width = 0;
+    loop {
+        bytes = match bytes {
+            [] => return Some(width),
+            [b' '..=b'~', rest @ ..] => rest,
+            // The lines, blocks and shapes from `─` to `◯`.
+            [0xe2, 0x94..=0x96, _, rest @ ..] | [0xe2, 0x97, 0x80..=0xaf, rest @ ..] => rest,
+            // `·`, `★` and `✓`.
+            [0xc2, 0xb7, rest @ ..] | [0xe2, 0x98, 0x85, rest @ ..] | [0xe2, 0x9c, 0x93, rest @ ..] => rest,
+            _ => return None,
+        };
+        width += 1;
+    }
+}
+
+/// The columns that a text takes.
+pub fn text_width(text: &str) -> usize {
+    measure_plain(text).unwrap_or_else(|| text.width())
 }
 
 /// A length of time: `0:07`, `12:40`, `3h12m`, `5d02h`.
@@ -94,7 +118,7 @@ pub fn count_noun(n: usize, what: &str) -> String {
 
 /// Cuts a text to a number of columns and marks that it was cut.
 pub fn fit_width(text: &str, columns: usize, mark: &str) -> String {
-    if text.width() <= columns {
+    if text_width(text) <= columns {
         return text.to_owned();
     }
     let room = columns.saturating_sub(1);
@@ -130,10 +154,10 @@ pub fn wrap_text(text: &str, columns: usize) -> Vec<String> {
         let mut line = String::new();
         for word in paragraph.split_whitespace() {
             let mut word = word;
-            if !line.is_empty() && line.width() + 1 + word.width() > columns {
+            if !line.is_empty() && text_width(&line) + 1 + text_width(word) > columns {
                 lines.push(std::mem::take(&mut line));
             }
-            while word.width() > columns {
+            while text_width(word) > columns {
                 let at = word.char_indices().nth(columns).map_or(word.len(), |(at, _)| at);
                 let (head, tail) = word.split_at(at);
                 lines.push(head.to_owned());
@@ -155,7 +179,11 @@ pub fn wrap_text(text: &str, columns: usize) -> Vec<String> {
 
 /// Returns the first text that fits, or else the last.
 pub fn first_fitting(texts: &[String], width: u16) -> &str {
-    texts.iter().find(|text| text.width() <= usize::from(width)).or(texts.last()).map_or("", String::as_str)
+    texts
+        .iter()
+        .find(|text| text_width(text) <= usize::from(width))
+        .or(texts.last())
+        .map_or("", String::as_str)
 }
 
 /// Shortens two versions of a long list such as `[a, b, c]` to the items that differ and the one before them, which is
@@ -206,6 +234,16 @@ mod tests {
         assert_eq!([0, 999, 1_536, 430_000_000].map(byte_size), ["0B", "999B", "1.5K", "410M"]);
         assert_eq!((count_noun(1, "node"), count_noun(2, "node")), ("1 node".into(), "2 nodes".into()));
         assert_eq!(cpu_cores(CpuMillis(250)), "0.25");
+    }
+
+    #[test]
+    fn every_plain_character_is_safe_and_one_column_wide() {
+        for text in ('\0'..='\u{ffff}').map(String::from).filter(|text| measure_plain(text).is_some()) {
+            assert_eq!((measure_plain(&text), text.width()), (Some(1), 1), "{text}");
+            assert_eq!(clean_line(&text), text);
+        }
+        assert_eq!(measure_plain("a ─█◯·★✓"), Some(8));
+        assert_eq!(["a日", "e\u{301}"].map(text_width), [3, 1]);
     }
 
     #[test]

@@ -10,6 +10,8 @@ use ratatui::backend::IntoCrossterm;
 use ratatui::buffer::{Buffer, Cell, CellWidth};
 use ratatui::style::{Color, Modifier};
 
+use crate::format::measure_plain;
+
 const ATTRIBUTES: [(Modifier, Attribute); 5] = [
     (Modifier::BOLD, Attribute::Bold),
     (Modifier::DIM, Attribute::Dim),
@@ -34,6 +36,24 @@ fn is_blank(cell: &Cell) -> bool {
     cell.symbol() == " " && !cell.modifier.intersects(Modifier::UNDERLINED | Modifier::REVERSED)
 }
 
+fn measure_cell(cell: &Cell) -> u16 {
+    match measure_plain(cell.symbol()) {
+        Some(1) => 1,
+        _ => cell.cell_width(),
+    }
+}
+
+/// Compares only what is sent to the terminal.
+fn looks_same(old: &Cell, new: &Cell) -> bool {
+    if old.bg == new.bg && old.fg == new.fg && old.modifier == new.modifier {
+        return match (old.symbol().as_bytes(), new.symbol().as_bytes()) {
+            ([one], [other]) => *one == *other,
+            (one, other) => one == other,
+        };
+    }
+    old.bg == new.bg && is_blank(old) && is_blank(new)
+}
+
 /// Returns the foreground SGR code of one of the sixteen basic colours. Terminals without a palette need this form.
 fn basic_code(color: Color) -> Option<usize> {
     crate::program_style::NAMED
@@ -52,23 +72,26 @@ impl TerminalPen {
     pub fn encode_changes(&mut self, bytes: &mut Vec<u8>, shown: &Buffer, next: &Buffer) -> io::Result<()> {
         let width = usize::from(next.area.width);
         for (y, (old, new)) in (0..).zip(shown.content.chunks(width).zip(next.content.chunks(width))) {
-            if old == new {
-                continue;
+            let mut end = old.len();
+            while end > 0 && looks_same(&old[end - 1], &new[end - 1]) {
+                end -= 1;
             }
             // A wide character covers the following cell, which is undefined once that character is replaced.
             let mut cursor = None;
             let mut covered_to = 0;
             let mut damaged_to = 0;
             for (x, (old, new)) in (0_u16..).zip(old.iter().zip(new)) {
-                let is_same =
-                    old.bg == new.bg && ((is_blank(old) && is_blank(new)) || old == new) && x >= damaged_to;
+                if usize::from(x) >= end && x >= damaged_to && x >= covered_to {
+                    break;
+                }
+                let is_same = x >= damaged_to && looks_same(old, new);
                 if !is_same || x < covered_to {
-                    damaged_to = damaged_to.max(x + old.cell_width());
+                    damaged_to = damaged_to.max(x + measure_cell(old));
                 }
                 if x < covered_to {
                     continue;
                 }
-                covered_to = x + if new.symbol().len() == 1 { 1 } else { new.cell_width() };
+                covered_to = x + measure_cell(new);
                 if !is_same {
                     match cursor {
                         Some(at) if at == x => {}

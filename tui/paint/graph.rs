@@ -6,8 +6,9 @@ use ratatui::layout::Rect;
 use ratatui::text::Line;
 
 use crate::format;
+use crate::ink::CellInk;
 use crate::surface::{Surface, split_left, split_top};
-use crate::theme::TextRole;
+use crate::theme::{FADED_DEPTH, TextRole};
 
 /// What a graph shows of a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,6 +82,18 @@ pub fn share_role(share: u64) -> TextRole {
     }
 }
 
+pub(crate) fn find_highest(values: &[Option<u64>]) -> Option<u64> {
+    let mut highest = None;
+    for value in values {
+        match (*value, highest) {
+            (Some(new), Some(old)) if new <= old => {}
+            (Some(_), _) => highest = *value,
+            (None, _) => {}
+        }
+    }
+    highest
+}
+
 /// Describes the time span of a graph's width, such as `10 min`.
 pub fn describe_span(outlook: &Outlook) -> String {
     match (outlook.graph_samples as u64).saturating_mul(outlook.sample_ms) / 60_000 {
@@ -97,21 +110,16 @@ impl LoadGraph {
         series: &[&Vec<Option<LoadSample>>],
         limit: u64,
     ) -> LoadGraph {
-        let sum_at = |at: usize| {
-            series
-                .iter()
-                .filter_map(|one| *one.get(at)?)
-                .map(|sample| kind.value_in(sample))
-                .reduce(u64::saturating_add)
-        };
         let length = series.iter().map(|one| one.len()).max().unwrap_or(0);
-        LoadGraph {
-            kind,
-            values: (0..length).map(sum_at).collect(),
-            room: outlook.graph_samples.max(1),
-            limit,
-            is_magnified: false,
+        let mut values: Vec<Option<u64>> = vec![None; length];
+        for one in series {
+            for (sum, sample) in values.iter_mut().zip(one.iter()) {
+                if let Some(sample) = sample {
+                    *sum = Some(sum.unwrap_or(0).saturating_add(kind.value_in(*sample)));
+                }
+            }
         }
+        LoadGraph { kind, values, room: outlook.graph_samples.max(1), limit, is_magnified: false }
     }
 
     /// Creates the graph of one host, or of several combined. Without a history, the graph shows only the current load.
@@ -182,7 +190,7 @@ impl LoadGraph {
     }
 
     fn peak(&self) -> u64 {
-        self.values.iter().flatten().copied().max().unwrap_or(0)
+        find_highest(&self.values).unwrap_or(0)
     }
 
     /// Spreads the values over the whole width. A graph of a few columns has no room for the time that is yet to come.
@@ -255,20 +263,39 @@ impl LoadGraph {
         let top = top.max(1);
         let height = u64::from(area.height);
         let glyphs = canvas.glyphs();
-        let unknown = canvas.style_for(TextRole::Rule);
-        for (at, column) in area.columns().enumerate() {
-            let [from, to] = [at, at + 1].map(|edge| edge * self.room / usize::from(area.width));
-            let Some(&value) = self.values.iter().take(to.max(from + 1)).skip(from).flatten().max() else {
-                canvas.buf[(column.x, area.bottom() - 1)].set_symbol(glyphs.dot).set_style(unknown);
+        let theme = canvas.theme;
+        let unknown = CellInk::new(canvas.style_for(TextRole::Rule));
+        let width = usize::from(area.width);
+        let stride = usize::from(canvas.buf.area.width);
+        let corner = canvas.buf.index_of(area.x, area.bottom() - 1);
+        let cells = canvas.buf.content.as_mut_slice();
+        // A cell mostly has the shade of its left neighbour, so each row keeps its last one with its load and depth.
+        let mut shades: Vec<Option<(u64, usize, CellInk)>> = vec![None; usize::from(area.height)];
+        for at in 0..width {
+            let from = at * self.room / width;
+            let to = ((at + 1) * self.room / width).max(from + 1).min(self.values.len());
+            let Some(value) = self.values.get(from..to).and_then(find_highest) else {
+                unknown.apply(cells[corner + at].set_symbol(glyphs.dot));
                 continue;
             };
-            let mut eighths = (value.min(top) * 8 * height).div_ceil(top).max(1) as usize;
-            for (y, rows) in (area.top()..area.bottom()).rev().take(eighths.div_ceil(8)).zip(1_u64..) {
-                let percent = format::percent_of(value.min(top * rows / height), self.limit).min(100);
-                let style = canvas.theme.graph_style(self.calm_role(), percent as u32);
-                let style = if height > 1 { canvas.theme.fade_bar(style, eighths) } else { style };
-                canvas.buf[(column.x, y)].set_char(glyphs.levels[eighths.min(8)]).set_style(style);
-                eighths = eighths.saturating_sub(8);
+            let eighths = (value.min(top) * 8 * height).div_ceil(top).max(1) as usize;
+            for (row, shade) in shades[..eighths.div_ceil(8)].iter_mut().enumerate() {
+                let depth = (eighths - 8 * row).min(FADED_DEPTH);
+                let load = value.min(top * (row as u64 + 1) / height);
+                let percent = format::percent_of(load, self.limit).min(100);
+                let ink = match *shade {
+                    Some((last_percent, last_depth, ink))
+                        if last_percent == percent && last_depth == depth =>
+                    {
+                        ink
+                    }
+                    _ => {
+                        let style = theme.graph_style(self.calm_role(), percent as u32);
+                        CellInk::new(if height > 1 { theme.fade_bar(style, depth) } else { style })
+                    }
+                };
+                *shade = Some((percent, depth, ink));
+                ink.apply(cells[corner + at - row * stride].set_char(glyphs.levels[depth.min(8)]));
             }
         }
     }

@@ -5,7 +5,7 @@ use quorate_view::ClusterView;
 use quorate_view::delta::changed_rows;
 use unicode_width::UnicodeWidthStr;
 
-use crate::format::fit_width;
+use crate::format::{fit_width, text_width};
 use crate::name_set::{NameSet, SEPARATORS};
 use crate::theme::Glyphs;
 
@@ -166,7 +166,7 @@ impl Labels<'_> {
     }
 
     fn shorten_to_fit(self, text: &str, width: usize, narrowest_label: usize) -> Option<String> {
-        if text.width() <= width {
+        if text_width(text) <= width {
             return Some(text.to_owned());
         }
         if !self.names.has_long_names() {

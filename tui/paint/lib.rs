@@ -12,6 +12,7 @@ pub mod clock;
 pub mod format;
 mod frame_diff;
 pub mod graph;
+mod ink;
 pub mod input;
 pub mod json_lines;
 pub mod labels;

@@ -5,9 +5,9 @@ use ratatui::buffer::{Buffer, Cell};
 use ratatui::layout::{Position, Rect};
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
-use unicode_width::UnicodeWidthStr;
 
-use crate::format;
+use crate::format::{self, text_width};
+use crate::ink::CellInk;
 use crate::labels::{ClusterNames, Labels};
 use crate::theme::{Glyphs, TextRole, Theme};
 
@@ -41,7 +41,8 @@ impl<'a, Target> Surface<'a, Target> {
     ) {
         for (line, target) in parts {
             let here;
-            (here, area) = split_left(area, line.width() as u16, 0);
+            let width: usize = line.spans.iter().map(|span| text_width(&span.content)).sum();
+            (here, area) = split_left(area, width as u16, 0);
             self.draw_line(here, 0, &line);
             self.click_areas.extend(target.map(|target| (split_top(here, 1).0, target)));
         }
@@ -62,36 +63,57 @@ impl<'a, Target> Surface<'a, Target> {
     /// Writes one line into row `row` of an area, cut at its right edge.
     pub fn draw_line(&mut self, area: Rect, row: u16, line: &Line<'_>) {
         let Some(row) = row_area(area.intersection(self.buf.area), row) else { return };
+        let right = row.right();
         let mut x = row.x;
         let mut cut_style = None;
         for span in &line.spans {
+            let text: &str = &span.content;
+            if text.is_empty() {
+                continue;
+            }
             let style = line.style.patch(span.style);
-            let room = usize::from(row.right() - x);
+            let room = usize::from(right - x);
             // A text has at least as many bytes as columns, so most spans need no measuring.
-            if span.content.len() > room && span.content.trim_end().width() > room {
+            if text.len() > room && text_width(text.trim_end()) > room {
                 cut_style = cut_style.or(Some(style));
             }
-            // Fast path: nearly all text needs no grapheme segmentation, which would dominate a frame's cost.
-            if room > 0 && span.content.chars().all(|c| matches!(c, ' '..='~' | '─'..='◯' | '·' | '★' | '✓'))
-            {
-                let start = self.buf.index_of(x, row.y);
-                for (cell, letter) in
-                    self.buf.content[start..start + room].iter_mut().zip(span.content.chars())
-                {
-                    cell.set_char(letter).set_style(style);
-                    x += 1;
-                }
-            } else {
-                x = self.buf.set_stringn(x, row.y, &span.content, room, style).0;
-            }
+            x = self.write_text(x, row.y, text, room, style);
         }
         if let Some(style) = cut_style {
-            self.buf[(row.right() - 1, row.y)].set_symbol(self.theme.glyphs.cut).set_style(style);
+            self.buf[(right - 1, row.y)].set_symbol(self.theme.glyphs.cut).set_style(style);
         }
+    }
+
+    /// Writes into at most `room` cells, which must lie in the buffer. Returns the column after the text.
+    fn write_text(&mut self, x: u16, y: u16, text: &str, room: usize, style: Style) -> u16 {
+        let width = match format::measure_plain(text) {
+            _ if room == 0 => return x,
+            Some(width) => width.min(room),
+            None => return self.buf.set_stringn(x, y, text, room, style).0,
+        };
+        let ink = CellInk::new(style);
+        let start = self.buf.index_of(x, y);
+        let cells = &mut self.buf.content[start..start + width];
+        let mut letters = text.chars();
+        for cell in cells {
+            match letters.next() {
+                // Most spaces are padding on cells that are still empty.
+                Some(' ') if matches!(cell.symbol().as_bytes(), b" ") => ink.apply(cell),
+                Some(letter) => ink.apply(cell.set_char(letter)),
+                None => break,
+            }
+        }
+        x + width as u16
     }
 
     /// Draws text in row `row`, with a mark if the text is truncated.
     pub fn draw_text(&mut self, area: Rect, row: u16, text: &str, role: TextRole) {
+        let Some(cells) = row_area(area.intersection(self.buf.area), row) else { return };
+        let room = usize::from(cells.width);
+        if text_width(text) <= room {
+            self.write_text(cells.x, cells.y, text, room, self.style_for(role));
+            return;
+        }
         let cut = format::fit_width(text, usize::from(area.width), self.glyphs().cut);
         let line = Line::from(self.styled_span(cut, role));
         self.draw_line(area, row, &line);
@@ -117,18 +139,25 @@ impl<'a, Target> Surface<'a, Target> {
     /// Clears an area with the style of a role.
     pub fn fill_area(&mut self, area: Rect, role: TextRole) {
         let area = area.intersection(self.buf.area);
-        let mut blank = Cell::EMPTY;
-        blank.set_style(self.style_for(role));
+        let ink = CellInk::new(self.style_for(role));
         for row in area.rows().filter(|row| !row.is_empty()) {
             let start = self.buf.index_of(row.x, row.y);
-            self.buf.content[start..start + usize::from(row.width)].fill(blank.clone());
+            for cell in &mut self.buf.content[start..start + usize::from(row.width)] {
+                *cell = Cell::EMPTY;
+                ink.apply(cell);
+            }
         }
     }
 
     /// Applies a role's style to the existing content of an area.
     pub fn restyle_area(&mut self, area: Rect, role: TextRole) {
-        let style = self.style_for(role);
-        self.buf.set_style(area.intersection(self.buf.area), style);
+        let ink = CellInk::new(self.style_for(role));
+        for row in area.intersection(self.buf.area).rows().filter(|row| !row.is_empty()) {
+            let start = self.buf.index_of(row.x, row.y);
+            for cell in &mut self.buf.content[start..start + usize::from(row.width)] {
+                ink.apply(cell);
+            }
+        }
     }
 
     /// Draws a titled rule in the top row, and returns the area below it.
@@ -140,9 +169,9 @@ impl<'a, Target> Surface<'a, Target> {
         let role = if focused { TextRole::Accent } else { TextRole::Rule };
         let width = usize::from(area.width);
         let title = &self.labels.fit_text(title, width.saturating_sub(6));
-        let right = if right.width() + title.width() + 8 > width { "" } else { right };
+        let right = if text_width(right) + text_width(title) + 8 > width { "" } else { right };
         let title = format::fit_width(title, width.saturating_sub(6), self.glyphs().cut);
-        let used = 4 + title.width() + if right.is_empty() { 0 } else { right.width() + 4 };
+        let used = 4 + text_width(&title) + if right.is_empty() { 0 } else { text_width(right) + 4 };
         let mut spans = vec![self.styled_span(dash.repeat(2), role), Span::raw(" ")];
         spans.push(self.styled_span(title, if focused { TextRole::Accent } else { TextRole::Title }));
         spans.push(Span::raw(" "));
@@ -168,7 +197,7 @@ impl<'a, Target> Surface<'a, Target> {
         let inner = usize::from(area.width) - 2;
         let title = self.labels.fit_text(title, inner.saturating_sub(4));
         let title = format::fit_width(&format!(" {title} "), inner.saturating_sub(2), g.cut);
-        let fill = g.horizontal.repeat(inner.saturating_sub(title.width() + 1));
+        let fill = g.horizontal.repeat(inner.saturating_sub(text_width(&title) + 1));
         let top = Line::from(vec![
             self.styled_span(format!("{}{}", g.corners[0], g.horizontal), role),
             self.styled_span(title, if role == TextRole::Rule { TextRole::Title } else { role }),

@@ -56,6 +56,8 @@ const GRAPH_STOPS: [u32; 3] = [30, 75, 95];
 
 /// The percentage of its colour that a bar keeps, for each quarter of a row below its upper edge.
 const BAR_STRENGTHS: [u32; 10] = [100, 92, 80, 68, 54, 40, 32, 27, 24, 22];
+/// The depth in eighths of a row from which a bar fades no further.
+pub(crate) const FADED_DEPTH: usize = 2 * (BAR_STRENGTHS.len() - 1);
 
 /// The colours of bars on a light background. Those of text have to be dark there, and their blends look muddy.
 const LIGHT_BARS: [(TextRole, Color); 6] = [
@@ -331,7 +333,7 @@ impl Theme {
     /// Fades a cell of a bar whose upper edge is so many eighths above the cell's base. A chart then reads as a bright
     /// line over a faint area.
     pub fn fade_bar(&self, style: Style, eighths: usize) -> Style {
-        let strength = BAR_STRENGTHS[(eighths / 2).min(BAR_STRENGTHS.len() - 1)];
+        let strength = BAR_STRENGTHS[eighths.min(FADED_DEPTH) / 2];
         let ground = self.style_for(TextRole::Base).bg.filter(|_| self.has_shades());
         match ground.zip(style.fg).and_then(|(ground, colour)| blend_colours(ground, colour, strength)) {
             Some(faded) => style.fg(faded),
@@ -341,7 +343,10 @@ impl Theme {
     }
 
     fn bar_colour(&self, role: TextRole) -> Option<Color> {
-        let bright = LIGHT_BARS.into_iter().find(|(bar, _)| self.light && *bar == role);
+        if !self.light {
+            return self.style_for(role).fg;
+        }
+        let bright = LIGHT_BARS.into_iter().find(|(bar, _)| *bar == role);
         match (bright, self.depth) {
             (Some((_, colour)), ColorDepth::TrueColor) => Some(colour),
             (Some((_, colour)), ColorDepth::Indexed) => Some(nearest_indexed(ThemeColor(colour)).0),

@@ -10,7 +10,6 @@ use quorate_view::{
     DataView, Health, InstanceState, InstanceView, MigrationPhase, PrimaryPhase, ServiceView, Severity,
     VerdictWord,
 };
-use unicode_width::UnicodeWidthStr;
 
 use crate::app::App;
 use crate::board::BoardCell;
@@ -43,7 +42,7 @@ impl CellLabel {
     }
 
     pub fn width(&self) -> usize {
-        self.signs.width() + self.text.width()
+        format::text_width(&self.signs) + format::text_width(&self.text)
     }
 }
 
@@ -136,6 +135,9 @@ impl<'a> RowCells<'a> {
             .name_instances(cell, column, room)
             .unwrap_or_else(|| vec![self.count_instances(cell, column, room)]);
         labels.extend(arriving);
+        if self.data.is_empty() {
+            return labels;
+        }
         let left = usize::from(width).saturating_sub(measure_labels(&labels) + 1);
         let standby = node.and_then(|node| self.label_standby(node, left as u16));
         labels.extend(standby.filter(|label| label.width() <= left));

@@ -244,12 +244,16 @@ impl BoardGrid<'_> {
                 canvas.on_click(rest, ClickTarget::Cell { cursor, at, top });
                 let here;
                 (here, rest) = split_left(rest, label.width() as u16, 1);
-                let sign_role = if label.role == TextRole::Ok { TextRole::Accent } else { label.role };
-                let spans = vec![
-                    canvas.styled_span(label.signs, sign_role),
-                    canvas.styled_span(label.text, label.role),
-                ];
-                canvas.draw_line(here, 0, &Line::from(spans));
+                if label.signs.is_empty() {
+                    canvas.draw_text(here, 0, &label.text, label.role);
+                } else {
+                    let sign_role = if label.role == TextRole::Ok { TextRole::Accent } else { label.role };
+                    let spans = vec![
+                        canvas.styled_span(label.signs, sign_role),
+                        canvas.styled_span(label.text, label.role),
+                    ];
+                    canvas.draw_line(here, 0, &Line::from(spans));
+                }
                 if is_current
                     && board.cursor_column() == Some(column)
                     && nth == board.cursor.nth.min(last_stop)
@@ -268,10 +272,11 @@ impl BoardGrid<'_> {
         if area.is_empty() {
             return;
         }
-        for (cell, level) in area.columns().zip(levels) {
+        let start = canvas.buf.index_of(area.x, area.y);
+        let cells = &mut canvas.buf.content[start..start + usize::from(area.width)];
+        for (cell, level) in cells.iter_mut().zip(levels) {
             let (mark, role) = health_mark(*level, self.ctx.glyphs);
-            let style = canvas.style_for(role);
-            canvas.buf[cell.as_position()].set_symbol(mark).set_style(style);
+            cell.set_symbol(mark).set_style(canvas.theme.style_for(role));
         }
     }
 

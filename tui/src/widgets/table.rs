@@ -333,7 +333,7 @@ fn row_line(
 pub(crate) fn pad_text(text: &str, width: u16, right: bool, cut: &str) -> String {
     let width = usize::from(width);
     let text = format::fit_width(text, width, cut);
-    let fill = " ".repeat(width - text.width().min(width));
+    let fill = " ".repeat(width.saturating_sub(format::text_width(&text)));
     if right { fill + &text } else { text + &fill }
 }
 
