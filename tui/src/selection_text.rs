@@ -30,7 +30,7 @@ const QUOTE_WIDTH: usize = 54;
 
 pub(crate) type Sentences = Vec<(String, TextRole)>;
 
-/// Such as `orders: PostgreSQL at 10.0.0.50, version 4`.
+/// Such as `orders: PostgreSQL at 10.0.0.50, service version 4`.
 pub(crate) fn title_service(service: &ServiceView, subject: &RowSubject, shown: &[&InstanceView]) -> String {
     let name = match (subject, shown) {
         (RowSubject::Instance(_), [one]) => one.slot.as_str(),
@@ -48,7 +48,9 @@ pub(crate) fn title_service(service: &ServiceView, subject: &RowSubject, shown: 
         None => workload.to_owned(),
     };
     let address = service.addresses.first().map(|it| format!(" at {}", it.ip)).unwrap_or_default();
-    format::clean(&format!("{name}: {kind}{address}, version {}", service.version))
+    // After the name of a product, a bare version would pass for that product's.
+    let noun = if service.spec.database.is_some() { "service version" } else { "version" };
+    format::clean(&format!("{name}: {kind}{address}, {noun} {}", service.version))
 }
 
 /// Returns what the operator on call should read first, while the service is in trouble.

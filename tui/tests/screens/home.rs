@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_model::database::{DatabaseKind, DatabaseSpec, FirstData};
 use quorate_model::ids::Revision;
 use quorate_model::spec::{ExecutorKind, Priority};
 use quorate_tui::{CockpitRequest, LogLine, LogRequest, Msg, PlanPreview, PreviewLine};
@@ -21,6 +22,23 @@ fn the_cursor_goes_over_instances_and_nodes_and_each_is_shown_in_depth() {
         &["›● n2", "orders-db/0 starts on n1 in about 16 s, once n2 is fenced"],
     );
     assert_eq!(submitted_lines(cockpit.all(&["D", "y"])), ["quorate drain n2"]);
+}
+
+#[test]
+fn the_version_of_a_database_service_does_not_pass_for_that_of_its_server() {
+    let mut view = fixtures::empty();
+    let mut orders = fixtures::service("orders", Priority::Normal, 1, true, &["n1"]);
+    Arc::make_mut(&mut orders.spec).database = Some(Box::new(DatabaseSpec {
+        kind: DatabaseKind::Postgres,
+        password: "password".parse().unwrap(),
+        tls: None,
+        parameters: Default::default(),
+        access: Vec::new(),
+        first_data: FirstData::New(Vec::new()),
+    }));
+    let only = fixtures::instance(&orders, 0, Some("n1"), 100);
+    fixtures::put_service(&mut view, orders, vec![only]);
+    assert_shows(&Keys::over(view, 80, 24), &["orders: PostgreSQL, service version 1"]);
 }
 
 #[test]
