@@ -121,7 +121,14 @@ impl App {
             | Remedy::KeepData(slot) => (UiCommand::ChooseData, parse_subject(slot, view)),
             Remedy::Uncordon(name) => (UiCommand::Uncordon, node(name)),
             Remedy::StopService(name) => (UiCommand::Stop, service(name)),
-            Remedy::RollBack(name) => (UiCommand::Rollback, service(name)),
+            Remedy::RollBack(name) => {
+                // A project is no subject, but the rollback of the service that holds it takes all of it back.
+                let failures = view.cluster.releases.iter().filter_map(|release| release.failure.as_ref());
+                let member = failures
+                    .map(|failure| &failure.service)
+                    .find(|member| view.find_rollback_project(member) == Some(name));
+                (UiCommand::Rollback, service(member.unwrap_or(name)))
+            }
             Remedy::Promote(name) => (UiCommand::Promote, service(name)),
             Remedy::ResumeRollout(name) => (UiCommand::Resume, service(name)),
             Remedy::ForcePrimary(name) => (UiCommand::Switchover, service(name)),
@@ -159,6 +166,7 @@ impl App {
     pub(crate) fn does_selection_mean(&self, cmd: UiCommand, subject: &RowSubject) -> bool {
         let selection = self.subject_under_cursor();
         let is_same = match (&selection, subject) {
+            _ if cmd == UiCommand::Rollback && self.shares_held_release(&selection, subject) => true,
             (_, RowSubject::Node(node)) if commands::entry_of(cmd).needs_node() => {
                 self.target_nodes(&selection) == std::slice::from_ref(node)
             }
@@ -169,6 +177,15 @@ impl App {
             _ => selection == *subject,
         };
         is_same && !self.has_marked_selection() && self.does_selection_take(cmd)
+    }
+
+    /// True if the subject's release is held, and the selection or the list of releases belongs to the same project.
+    fn shares_held_release(&self, selection: &RowSubject, subject: &RowSubject) -> bool {
+        let selected = self.shown_project().or_else(|| self.service_under(selection)?.group.as_ref());
+        let release = self
+            .service_under(subject)
+            .and_then(|service| self.view.as_ref()?.find_release_of(&service.name));
+        release.is_some_and(|release| release.is_held() && selected == Some(&release.project))
     }
 
     /// True if pressing a command's key on this screen applies the command to this subject.

@@ -470,6 +470,9 @@ fn wording_a_held_release_is_one_topic_that_advises_the_rollback_of_its_project(
     let [_, happened, _, advice] = read_lines(&view, NARROWEST_LINE, 0);
     assert!(happened.starts_with("Release 2 of shop has failed and is held"), "{happened}");
     assert!(!happened.contains("more"), "{happened}");
+    assert!(advice.starts_with("Press K to roll it back"), "{advice}");
+    let in_shell = Situation::of(&view).word_lines(&view, None, 0, &ShellVoice);
+    let advice = in_shell.advice.fit(NARROWEST_LINE);
     assert!(advice.starts_with("Run `quorate rollback shop`"), "{advice}");
     assert_eq!(Situation::of(&view).acts(), [Act::RollBack("shop".parse().unwrap(), None)]);
 }

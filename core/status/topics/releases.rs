@@ -7,8 +7,8 @@ use quorate_view::{ClusterView, ProblemKind, ProjectReleaseView, ServiceView};
 use super::services::{find_failing_instance, word_health};
 use crate::fitted_text::{FittedText, forms};
 use crate::narrator::{Narrator, StatusLines};
-use crate::phrases::quote_text;
-use crate::remedy::Remedy;
+use crate::phrases::{capitalize, quote_text};
+use crate::remedy::{Remedy, RemedyInput};
 
 /// True if the failure of this service holds the release of its project.
 pub(crate) fn holds_release(view: &ClusterView, name: &ServiceName) -> bool {
@@ -54,10 +54,13 @@ pub(super) fn word_failed_release(
     let (word, cost, advice) = if release.is_held() {
         let advice = match release.advise_rollback() {
             Some(back) => {
-                narrator.voice.note_act(&back);
+                let how = match narrator.voice.find_input(&Remedy::RollBack(release.name.clone())) {
+                    None | Some(RemedyInput::Shell(_)) => format!("Run `{back}`"),
+                    Some(input) => format!("{} to roll it back", capitalize(&input.to_instruction())),
+                };
                 forms![
-                    "Run `{back}`, or deploy a corrected file.",
-                    "Roll the project back, or deploy a corrected file.",
+                    "{how}, or deploy a corrected file.",
+                    "Roll the project back, or deploy a corrected file."
                 ]
             }
             None => forms!["Deploy a corrected file."],

@@ -70,6 +70,18 @@ fn a_failed_release_shows_its_cause_its_own_output_and_its_choices() {
 }
 
 #[test]
+fn the_status_lines_of_a_held_release_name_the_key_that_takes_the_project_back() {
+    for journey in [&[][..], &["G"], &["2"], &["3"]] {
+        let mut cockpit = Keys::over(with_release(Held), 120, 35);
+        assert_has_row(&cockpit.all(journey).screen(), &["Press R to roll it back"]);
+        assert_has_row(&cockpit.press("R").screen(), &["the whole project shop"]);
+    }
+    let mut cockpit = Keys::over(with_release(Held), 120, 35);
+    cockpit.take(Msg::Role(Role::Viewer));
+    assert!(!cockpit.screen().contains("Press R"));
+}
+
+#[test]
 fn a_release_is_compared_with_the_last_complete_one_or_with_a_marked_one() {
     for (pressed, change) in [
         (&["j", "j"][..], r#""shop:38" -> "shop:40""#),
