@@ -11,24 +11,27 @@ import time
 from accounts import SERVICES
 from hosts import HOSTS, Failure, await_true, say, site
 from turn import Turn
-from witness import failed_requests, sent_requests
+from witness import Request, failed_requests, sent_requests
 
 TOLERANCE = 0.02
 # A count passes from a front to its node, and from there to the other nodes, in steps of five seconds.
 TIME_TO_ARRIVE = 25
+# A host that dies loses the requests of these last seconds: those still open, and those of an unfinished step.
+UNSAVED_SECONDS = 10
 # What each host's graphs had of each figure when the visitors began to count.
 earlier_figures: dict[tuple[int, str], int] = {}
 
 
-def list_figures(host: int) -> list[tuple[str, int, int]]:
-    """Returns each figure's name, the visitors' count, and the count in this host's graphs."""
+def list_figures(host: int) -> list[tuple[str, list[Request], int]]:
+    """Returns each figure's name, the visitors' requests, and the count in this host's graphs."""
     graphs = json.loads(site("on", host, "quorate", "-o", "json", "history", "graphs", *SERVICES.values(), seconds=30))
     figures = []
     for name, service in SERVICES.items():
         for figure, own in (("requests", sent_requests), ("errors", failed_requests)):
             what = f"{figure} of {name}"
             graphed = sum(point[figure] for point in graphs["subjects"][service] if point)
-            figures.append((what, own.count(name), graphed - earlier_figures.get((host, what), 0)))
+            counted = [request for request in own if request.application == name]
+            figures.append((what, counted, graphed - earlier_figures.get((host, what), 0)))
     return figures
 
 
@@ -41,13 +44,16 @@ def begin_counts(turn: Turn) -> None:
         failed_requests.clear()
 
 
-def is_close(counted: int, graphed: int) -> bool:
-    return abs(graphed - counted) <= counted * TOLERANCE
+def is_close(turn: Turn, counted: list[Request], graphed: int) -> bool:
+    def is_saved(request: Request) -> bool:
+        return not any(host == request.host and 0 <= died - request.sent <= UNSAVED_SECONDS for host, died in turn.owner.deaths)
+
+    return sum(map(is_saved, counted)) * (1 - TOLERANCE) <= graphed <= len(counted) * (1 + TOLERANCE)
 
 
 def compare_graphs(turn: Turn) -> None:
     def do_all_agree() -> bool:
-        return all(is_close(counted, graphed) for host in HOSTS for _, counted, graphed in list_figures(host))
+        return all(is_close(turn, counted, graphed) for host in HOSTS for _, counted, graphed in list_figures(host))
 
     turn.has_paused_visitors = True
     with turn.witness.pause_writes():
@@ -57,8 +63,8 @@ def compare_graphs(turn: Turn) -> None:
             await_true("the graphs agree with the visitors", do_all_agree, 60)
         for host in HOSTS:
             for what, counted, graphed in list_figures(host):
-                line = f"{what}: the visitors counted {counted}, and the graphs of host {host} have {graphed}"
-                if is_close(counted, graphed):
+                line = f"{what}: the visitors counted {len(counted)}, and the graphs of host {host} have {graphed}"
+                if is_close(turn, counted, graphed):
                     say(f"  {line}")
                 else:
                     turn.report(line)

@@ -30,6 +30,8 @@ class Owner:
         self.project = Project()
         self.off = set()
         self.cut_off = set()
+        # Each loss of power, with its host and time.
+        self.deaths: list[tuple[int, float]] = []
 
     def choose_desk(self):
         """Returns the host on which the owner types."""
@@ -73,6 +75,7 @@ class Owner:
     def power_off(self, host):
         self.off.add(host)
         site("power", "off", host)
+        self.deaths.append((host, time.time()))
 
     def power_on(self, host):
         site("power", "on", host)

@@ -37,10 +37,11 @@ Page = namedtuple("Page", "release run keys")
 Write = namedtuple("Write", "key sent acknowledged run")
 Verdict = namedtuple("Verdict", "asked host is_all_clear")
 Process = namedtuple("Process", "program host pid")
+Request = namedtuple("Request", "application host sent")
 
-# The application of each request that a front has taken, and of each that it has answered with a server error.
-sent_requests: list[str] = []
-failed_requests: list[str] = []
+# The requests that a front has taken, and those that it has answered with a server error.
+sent_requests: list[Request] = []
+failed_requests: list[Request] = []
 
 
 class Unreachable(Failure):
@@ -57,11 +58,12 @@ def fetch(host, application, key=""):
     try:
         with plain, TRUST.wrap_socket(plain, server_hostname=name) as stream:
             stream.sendall(f"GET /cgi-bin/ledger?{key} HTTP/1.1\r\nHost: {name}\r\nConnection: close\r\n\r\n".encode())
-            sent_requests.append(application)
+            request = Request(application, host, time.time())
+            sent_requests.append(request)
             with http.client.HTTPResponse(stream) as response:
                 response.begin()
                 if response.status >= 500:
-                    failed_requests.append(application)
+                    failed_requests.append(request)
                 words = response.read().decode().split()
     except (OSError, http.client.HTTPException) as error:
         raise Failure(f"{name} on host {host}: {error}") from error
