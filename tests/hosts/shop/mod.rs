@@ -27,7 +27,7 @@ const FAILOVER: &str = "x-quorate:\n  copies: 1\n  max_loss: 5m\n  address: 10.6
 const MAX_LOSS: Duration = Duration::from_secs(300);
 /// Long enough for a slow pull and for two health checks of an image, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(300);
-const STACK: &str = "shop";
+const STACK: &str = "shop.stack/0";
 
 /// Puts Docker's Compose plugin where the client finds it, and the project where an administrator would.
 const PREPARE_PROJECT: &str = r#"
