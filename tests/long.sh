@@ -151,14 +151,14 @@ run_form() { # ARGUMENT..
       ;;
     traced-guests | traced-raid)
       program=$(find_tests quorate_copies)
-      [ "$form" = traced-raid ] || exec tests/traced_guest.sh "$program"
+      [ "$form" = traced-raid ] || exec tests/traced_guest.sh "$program" "${@:2}"
       QUORATE_RAID=1 QUORATE_CASES=$(((size + 3) / 4)) exec tests/traced_guest.sh "$program" bookworm
       ;;
     s3)
       for folder in "$parts_folder"/restic-new/{bin,sid/usr/bin}; do
         "$folder/restic" version
         PATH=$folder:$PATH run_tests quorate_backups/s3_fault_tests:: ordinary
-        PATH=$folder:$PATH run_listed_tests
+        [ "$size" != 1 ] || PATH=$folder:$PATH run_listed_tests
       done
       restic version
       ;;

@@ -189,6 +189,8 @@ fn fail_each_request(is_database: bool) {
             cases.extend(Fault::ALL.iter().map(|fault| (work, (kind.clone(), *fault))));
         }
     }
+    let every: usize = std::env::var("QUORATE_EVERY").map_or(1, |text| text.parse().unwrap());
+    let cases = Vec::from_iter(cases.into_iter().step_by(every));
     let queue = Mutex::new(cases.iter().enumerate());
     let take_case = || lock(&queue).next();
     let failed = Mutex::new(Vec::new());

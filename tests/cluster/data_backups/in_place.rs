@@ -1,4 +1,4 @@
-//! Backups of data that are too large to copy. `tests/long.sh large-backups` runs the long forms.
+//! Backups of data that are too large to copy. The long forms are `tight-backups` and `large-backups`.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::containers::make_image;
 use super::{await_file, await_first_backup, put_secret, restic_command, run_restic};
-use crate::cluster::foreign::run_to_success;
+use crate::cluster::foreign::{run_to_success, size_from};
 use crate::cluster::rig::Cluster;
 
 const MIB: u64 = 1 << 20;
@@ -90,7 +90,7 @@ fn assert_one_moment(restored: &Path) {
     assert_eq!(fs::read_to_string(restored.join(format!("folder-{}/inside", counts[2]))).unwrap(), "kept\n");
 }
 
-fn back_up_a_full_disk(megabytes: u64, quiet_files: u64, backups: u32) {
+fn back_up_a_full_disk(megabytes: u64, quiet_files: u64, backups: usize) {
     let disk = BackedUpDisk::new(megabytes);
     let storage = disk.0.path();
     let repository = format!("{}/db.0", storage.display());
@@ -149,10 +149,10 @@ fn data_that_fill_most_of_a_disk_get_backups_of_one_moment() {
 }
 
 #[test]
-#[ignore = "long: tests/long.sh large-backups"]
-fn ten_of_ten_backups_of_a_disk_that_is_mostly_full_show_one_moment() {
+#[ignore = "long: tests/long.sh tight-backups"]
+fn all_backups_of_a_disk_that_is_mostly_full_show_one_moment() {
     for quiet_files in [1, 3_000] {
-        back_up_a_full_disk(512, quiet_files, 10);
+        back_up_a_full_disk(512, quiet_files, size_from("QUORATE_BACKUPS", 10));
     }
 }
 
@@ -169,7 +169,7 @@ services:
 "#;
 
 #[test]
-#[ignore = "long: tests/long.sh large-backups"]
+#[ignore = "long: tests/long.sh tight-backups"]
 fn own_folders_that_do_not_fit_on_the_state_disk_are_read_in_place_and_an_exchange_is_seen() {
     let disk = BackedUpDisk::new(192);
     let storage = disk.0.path();
@@ -242,8 +242,9 @@ fn timed_a_second_backup_beside_plain_restic_and_a_restore_beside_a_restart() {
     cluster.await_success("deploy -f compose.yaml --wait");
     await_first_backup(&cluster, "shop.stack/0");
     let files = cluster.data(0).join("instances/shop.stack.0/volumes/files").canonicalize().unwrap();
-    let paths = Vec::from_iter((0..100).map(|number: u32| files.join(number.to_string())));
-    let size = megabytes * MIB / 100;
+    // A smaller run has fewer files of the same size, so that replacing one is the same work.
+    let size = 5_120 * MIB / 100;
+    let paths = Vec::from_iter((0..megabytes * MIB / size).map(|number| files.join(number.to_string())));
     paths.iter().for_each(|path| write_random(path, size));
     let plain = format!("{}/plain", storage.display());
     run_to_success(&mut restic_command(&plain, &["init"]));
@@ -258,7 +259,7 @@ fn timed_a_second_backup_beside_plain_restic_and_a_restore_beside_a_restart() {
     };
     compare("the first backup");
     write_random(&paths[0], size);
-    let replaced = compare("1 % of the files replaced");
+    let replaced = compare(&format!("1 of {} files replaced", paths.len()));
     for path in &paths {
         let mut file = File::options().write(true).open(path).unwrap();
         io::copy(&mut File::open("/dev/urandom").unwrap().take(size / 100), &mut file).unwrap();

@@ -97,7 +97,7 @@ fn exchange(listener: &TcpListener, to: Ipv4Addr, connections: usize, chunks: us
 }
 
 #[test]
-#[ignore = "tests/long.sh names"]
+#[ignore = "tests/long.sh name-cost"]
 fn timed_a_name_costs_less_than_a_tenth_among_many_services() {
     let mut hosts = NamedHosts::prepared(3);
     hosts.cluster.form();
