@@ -33,6 +33,9 @@ use crate::work_folder::{CACHE, FOLDERS, STATE, open_work_root, work_root};
 const HOST_VARIABLES: [&str; 6] =
     ["PATH", "SSL_CERT_FILE", "SSL_CERT_DIR", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];
 
+/// The check that reads no contents of files.
+pub(crate) const CHECK: [&str; 4] = ["check", "--quiet", "--no-lock", "--with-cache"];
+
 /// The time for a call that moves no data.
 pub(crate) const SHORT_CALL: TimeLimits =
     TimeLimits { usual: Duration::from_secs(30), longest: Duration::from_secs(120) };
@@ -218,7 +221,7 @@ impl<'a> Restic<'a> {
     /// Fails if a snapshot needs data that the storage lacks. With `(n, parts)`, also reads that part of the data.
     pub(crate) fn check(&self, bytes: u64, part: Option<(u64, u64)>) -> anyhow::Result<()> {
         let subset = part.map(|(number, parts)| format!("--read-data-subset={number}/{parts}"));
-        let mut arguments = vec!["check", "--quiet", "--no-lock", "--with-cache"];
+        let mut arguments = CHECK.to_vec();
         arguments.extend(subset.as_deref());
         self.require_intact(self.run(&arguments, &self.cache, transfer_time(bytes))?)
     }

@@ -53,6 +53,38 @@ impl ComplaintTimes {
     }
 }
 
+/// A restic that works while its caller watches another. It is killed if it is dropped.
+pub(crate) struct UnwatchedRestic(Option<BlockingRun>);
+
+impl UnwatchedRestic {
+    pub(crate) fn start(command: Command) -> anyhow::Result<Self> {
+        Ok(Self(Some(start_run(command)?)))
+    }
+
+    /// Waits for its end, and discards its stdout. The limits count from now.
+    pub(crate) fn finish(
+        mut self,
+        limits: TimeLimits,
+        caller: ResticCaller<'_>,
+    ) -> anyhow::Result<ProgramOutput> {
+        let mut run = self.0.take().context("restic has ended already")?;
+        run.restart_clock();
+        watch_run(run, limits, caller, &mut Vec::<u8>::clear, |_| false)
+    }
+}
+
+impl Drop for UnwatchedRestic {
+    fn drop(&mut self) {
+        if let Some(run) = &mut self.0 {
+            let _nobody_wants_its_result = run.finish();
+        }
+    }
+}
+
+fn start_run(command: Command) -> anyhow::Result<BlockingRun> {
+    BlockingRun::start(command, spawn).context("restic cannot be started")
+}
+
 /// Runs restic to its end. `read_output` is called whenever stdout may have grown, and has to keep it bounded.
 /// restic is ended early if a line of its stderr is one for which `is_answer` returns true.
 pub(crate) fn run_watched(
@@ -62,7 +94,16 @@ pub(crate) fn run_watched(
     read_output: &mut dyn FnMut(&mut Vec<u8>),
     is_answer: fn(&str) -> bool,
 ) -> anyhow::Result<ProgramOutput> {
-    let mut run = BlockingRun::start(command, spawn).context("restic cannot be started")?;
+    watch_run(start_run(command)?, limits, caller, read_output, is_answer)
+}
+
+fn watch_run(
+    mut run: BlockingRun,
+    limits: TimeLimits,
+    caller: ResticCaller<'_>,
+    read_output: &mut dyn FnMut(&mut Vec<u8>),
+    is_answer: fn(&str) -> bool,
+) -> anyhow::Result<ProgramOutput> {
     let began = Instant::now();
     let mut complaints = ComplaintTimes::default();
     let mut last_retry = None;

@@ -30,10 +30,10 @@ use crate::database_saving::{find_own_primary, save_database};
 use crate::drafts::remove_unused_records;
 use crate::new_certificates::back_up_new_certificates;
 use crate::restic::{Restic, SavedSnapshot};
-use crate::restic_run::ResticCaller;
+use crate::restic_run::{ResticCaller, UnwatchedRestic};
 use crate::restore_requests::RestoreChecks;
 use crate::staging::{BackupStaging, StagedBackup};
-use crate::verifying::{FailedCheck, verify_repository};
+use crate::verifying::{FailedCheck, start_early_check, verify_repository};
 use crate::work_folder::{
     CACHE, count_entries, name_for_restoring, name_for_saving, open_work_root, work_root,
 };
@@ -65,6 +65,9 @@ struct BackupAttempts {
     /// The policy, the version of the secret and the request. An operator who changes one has probably mended the cause.
     tried_with: (DataBackupPolicy, Option<u64>, Option<WallMs>),
 }
+
+/// The catalog with a new backup, and the check of the repository if that has begun.
+type UncheckedBackup = (BackupCatalog, Option<UnwatchedRestic>);
 
 type AttemptTable = Mutex<BTreeMap<SlotId, BackupAttempts>>;
 
@@ -241,17 +244,19 @@ pub(crate) fn make_backup(
     policy: &DataBackupPolicy,
 ) -> anyhow::Result<()> {
     if node.state().is_database(&id.slot.service) {
-        return store_backup(node, id, policy, |restic, before| save_database(node, id, restic, before));
+        return store_backup(node, id, policy, |restic, before| {
+            Ok((save_database(node, id, restic, before)?, None))
+        });
     }
     store_backup(node, id, policy, |restic, before| save_staged(node, id, policy, restic, before))
 }
 
 /// Lists the repository, has `save` add a snapshot and return the new catalog, and then checks, prunes and records.
-pub(crate) fn store_backup(
+fn store_backup(
     node: &dyn BackupNode,
     id: &InstanceId,
     policy: &DataBackupPolicy,
-    save: impl FnOnce(&Restic<'_>, &BackupCatalog) -> anyhow::Result<BackupCatalog>,
+    save: impl FnOnce(&Restic<'_>, &BackupCatalog) -> anyhow::Result<UncheckedBackup>,
 ) -> anyhow::Result<()> {
     let slot = &id.slot;
     // A copy stays a true one when the instance moves away, so its upload is finished.
@@ -285,6 +290,7 @@ pub(crate) fn store_backup(
             && state.backup_requests.get(slot).is_none_or(|asked| newest.at >= *asked)
             && policy.next_after(newest.at).is_some_and(|next| now < next)
     };
+    let mut early_check = None;
     // The node that had the instance before may have finished this backup after the move.
     let is_final = if catalog.newest_own().is_some_and(is_recent) {
         false
@@ -305,11 +311,11 @@ pub(crate) fn store_backup(
             // restic stores the contents that a repair has dropped only if it reads their files again.
             restic.abandon_draft(slot);
         }
-        catalog = save(&restic, &catalog)?;
+        (catalog, early_check) = save(&restic, &catalog)?;
         is_final
     };
     let was_failing = state.find_backups(slot).is_some_and(|backups| backups.failure.is_some());
-    verify_repository(&restic, &catalog, known.unwrap_or_default(), was_failing)?;
+    verify_repository(&restic, &catalog, known.unwrap_or_default(), was_failing, early_check)?;
     let pruning_failure = prune(node, id, &restic, &mut catalog).err().map(|error| format!("{error:#}"));
     let is_recorded = record(BackupNews::Made { backups: catalog.list_backups(), is_final, pruning_failure });
     ensure!(is_recorded, "the backup was made, but the cluster has not recorded it");
@@ -368,14 +374,13 @@ fn report_delay(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolic
     }
 }
 
-/// Returns the catalog with the new backup.
 fn save_staged(
     node: &dyn BackupNode,
     id: &InstanceId,
     policy: &DataBackupPolicy,
     restic: &Restic<'_>,
     before: &BackupCatalog,
-) -> anyhow::Result<BackupCatalog> {
+) -> anyhow::Result<UncheckedBackup> {
     let root = open_work_root(node.layout())?;
     let name = name_for_saving(&id.slot);
     root.remove_all(&name)?;
@@ -385,13 +390,16 @@ fn save_staged(
     let staging = BackupStaging { node, id, policy, restic, catalog: before, copy: &copy, path: &path };
     let saved = staging.stage().and_then(|StagedBackup { bytes, at, parent }| {
         let tags = before.build_tags(id.token, FolderSize { bytes, entries: count_entries(&copy)? }, origin);
-        restic.save(parent.as_ref(), &path, &tags, at, bytes)
+        Ok((restic.save(parent.as_ref(), &path, &tags, at, bytes)?, at))
     });
     let _else_removed_as_a_leftover = root.remove_all(&name);
-    let saved = saved?;
+    let (saved, at) = saved?;
+    let mut early_check = start_early_check(restic, before, at);
     // Each call of restic spends half a second on the key, so the files are listed again only if a backup is missing.
     let mut catalog = restic.read_snapshots(before.list_snapshot_ids())?;
     if catalog.require_whole().is_err() || catalog.find_made(id.token, before.next_number()).is_none() {
+        // The check may have missed the same snapshot.
+        early_check = None;
         catalog = restic.list()?.context("the repository is gone")?;
     }
     catalog.require_whole()?;
@@ -409,7 +417,7 @@ fn save_staged(
         forget_incomplete(restic, std::slice::from_ref(&made.snapshot)).with_context(|| why.clone())?;
         bail!("{why}");
     }
-    Ok(catalog)
+    Ok((catalog, early_check))
 }
 
 /// Reads State again, because restic may have taken hours, in which an operator may have raised `keep` or chosen the

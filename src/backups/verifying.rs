@@ -7,7 +7,8 @@ use quorate_model::units::WallMs;
 
 use crate::catalog::BackupCatalog;
 use crate::damage::DamagedRepository;
-use crate::restic::Restic;
+use crate::restic::{CHECK, Restic, transfer_time};
+use crate::restic_run::UnwatchedRestic;
 
 /// Backups that are no larger together are read in full each time.
 const SMALL_BYTES: u64 = 64 << 20;
@@ -28,22 +29,47 @@ fn choose_part(total_bytes: u64, passed: WallMs, newest: WallMs) -> Option<(u64,
     (day != newest.0 / DAY_MS).then_some((day % PARTS + 1, PARTS))
 }
 
+fn sum_bytes(catalog: &BackupCatalog) -> u64 {
+    catalog.list_backups().iter().map(|backup| backup.bytes).fold(0, u64::saturating_add)
+}
+
+/// Starts the check of a backup that has just been stored, so that it runs while the snapshots are listed. A check that
+/// downloads data waits for that list, because the backup may yet be refused.
+pub(crate) fn start_early_check(
+    restic: &Restic<'_>,
+    before: &BackupCatalog,
+    at: WallMs,
+) -> Option<UnwatchedRestic> {
+    if choose_part(sum_bytes(before), before.newest_own()?.at, at).is_some() {
+        return None;
+    }
+    UnwatchedRestic::start(restic.build_command(&CHECK, &restic.cache)).ok()
+}
+
+/// The `early_check` counts only if it is the very check that is due.
 pub(crate) fn verify_repository(
     restic: &Restic<'_>,
     catalog: &BackupCatalog,
     recorded: &[DataBackup],
     was_failing: bool,
+    early_check: Option<UnwatchedRestic>,
 ) -> anyhow::Result<()> {
     let newest = catalog.newest_own().context("restic does not list the new snapshot")?;
-    let total_bytes = catalog.list_backups().iter().map(|backup| backup.bytes).fold(0, u64::saturating_add);
+    let total_bytes = sum_bytes(catalog);
     let passed = recorded.first().map(|backup| backup.at).unwrap_or_default();
     // Only the node that has met damage has its mark, and the instance may have moved since.
     let is_in_doubt =
         was_failing && recorded.first().is_some_and(|last| last.generation != newest.generation);
-    let checked = if is_in_doubt || restic.is_damaged() {
+    let needs_all = is_in_doubt || restic.is_damaged();
+    let part = choose_part(total_bytes, passed, newest.at);
+    let checked = if let Some(check) = early_check.filter(|_| !needs_all && part.is_none()) {
+        check
+            .finish(transfer_time(newest.bytes), restic.caller)
+            .and_then(|output| restic.require_intact(output))
+    } else if needs_all {
         restic.check_in_full(total_bytes)
     } else {
-        restic.check(newest.bytes, choose_part(total_bytes, passed, newest.at))
+        restic.check(newest.bytes, part)
     };
     let checked = checked.context(FailedCheck);
     if restic.is_damaged() { checked.context(DamagedRepository) } else { checked }

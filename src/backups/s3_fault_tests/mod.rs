@@ -269,6 +269,23 @@ fn assert_backup_fails_after(damage: fn(&Path)) {
     assert!(!is_marked());
 }
 
+/// Together, two such backups are too large to be read each time, so the third one's check runs beside its listing.
+#[test]
+fn a_check_that_reads_no_data_still_refuses_a_repository_that_has_lost_its_index() {
+    require("restic", find_program("restic").is_some());
+    let folder = tempfile::tempdir().unwrap();
+    copy_empty_repository(&folder.path().join("db.0"));
+    let node = LoneNode::new("old", folder.path().to_str().unwrap(), || false);
+    for letter in ["a", "b"] {
+        node.back_up(&letter.repeat(33 << 20)).unwrap();
+    }
+    for file in folder.path().join("db.0/index").read_dir().unwrap() {
+        std::fs::remove_file(file.unwrap().path()).unwrap();
+    }
+    let error = node.back_up("newest").unwrap_err();
+    assert!(error.is::<FailedCheck>() && error.is::<DamagedRepository>(), "{error:#}");
+}
+
 #[test]
 fn a_backup_that_builds_on_a_damaged_file_fails_and_pushes_no_other_out() {
     assert_backup_fails_after(|pack| {
