@@ -9,6 +9,7 @@
 #   foreign.sh firewalld    Debian's package, which is only unpacked
 #   foreign.sh collector    otel-tui, which holds OpenTelemetry's collector, from conda-forge by micromamba
 #   foreign.sh minio        an S3 server, from conda-forge
+#   foreign.sh nomad        the peer of `quorate bench deploy`, from conda-forge
 #   foreign.sh restic-new   a later restic, from conda-forge
 #   foreign.sh postgres-new the newest PostgreSQL, from conda-forge
 #   foreign.sh postgres-old the major version before that, to upgrade from
@@ -47,6 +48,7 @@ if [ ! -e "$folder/.done" ]; then
       ;;
     collector) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge otel-tui=0.7.1 ;;
     minio) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge minio-server ;;
+    nomad) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge nomad=1.11.3 ;;
     restic-new) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge restic ;;
     postgres-old) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge 'postgresql=17.*' ;;
     postgres-new) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge 'postgresql=18.*' ;;

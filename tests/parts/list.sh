@@ -54,6 +54,10 @@ declare -A TESTS_OF=(
   [caddy]='^hosts::tutorial::thirteen|^partition::https(_visitors)?::'
   # Only `quorate bench` and tests/long.sh compare with etcd.
   [etcd]=''
+  # Only tests/figures.sh needs these three.
+  [serf]=''
+  [nomad]=''
+  [bench-image]=''
   # Only tests/long.sh copies MariaDB.
   [large-data]=''
   [disk-kernels]=''
@@ -305,6 +309,20 @@ install_nginx() { apt_install nginx; }
 
 has_etcd() { has etcd etcdctl; }
 install_etcd() { apt_install etcd-server etcd-client; }
+
+# With `ip`, the members get a network of their own, in which only their bytes are counted.
+has_serf() { has serf ip; }
+install_serf() { apt_install serf iproute2; }
+
+has_nomad() { tests/parts/foreign.sh nomad --built >/dev/null; }
+install_nomad() { tests/parts/foreign.sh nomad; }
+
+# An image for `quorate bench start`, whose only file is BusyBox as /bin/sleep.
+has_bench-image() { docker image inspect quorate-bench >/dev/null 2>&1; }
+install_bench-image() {
+  { [ -x /bin/busybox ] && ! ldd /bin/busybox >/dev/null 2>&1; } || apt_install busybox-static || return 1
+  tar --create --dereference --directory / --transform s/busybox/sleep/ bin/busybox | docker import - quorate-bench
+}
 
 has_shellcheck() { has shellcheck; }
 install_shellcheck() { apt_install shellcheck; }
