@@ -258,10 +258,11 @@ fn explain_dead_instance(
         .then(|| format!("{}, {in_a_row} times in a row,", ended.end))
 }
 
-/// Quotes only the last line, because a traceback is unreadable within a sentence.
+/// Leaves out indented lines, because the frames of a traceback are unreadable within a sentence. The last line alone
+/// would not do: Node.js ends a crash with its version, and many programs with "exiting".
 fn with_output<'t>(why: String, lines: impl Iterator<Item = &'t str>) -> String {
-    match lines.last() {
-        Some(line) => format!("{why}; its last output: {line}"),
-        None => why,
-    }
+    let (indented, plain): (Vec<&str>, Vec<&str>) = lines.partition(|line| line.starts_with([' ', '\t']));
+    let lines: Vec<&str> =
+        if plain.is_empty() { indented } else { plain }.into_iter().map(str::trim).collect();
+    if lines.is_empty() { why } else { format!("{why}; its last output: {}", lines.join(" | ")) }
 }

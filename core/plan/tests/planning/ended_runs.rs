@@ -39,7 +39,7 @@ pub fn ends(code: i32, run: u32, at: u64) -> impl FnOnce(&mut InstanceReport) {
         instance.restarts = run;
         instance.started_at = WallMs(at * 1_000);
         instance.last_run_length = Millis(10);
-        instance.set_last_output("reading config\nno such file");
+        instance.set_last_output("reading config\n  at main.js:7\nno such file");
     }
 }
 
@@ -206,7 +206,9 @@ fn a_version_that_does_not_live_stops_at_its_first_instance_and_says_why() {
         let Some(OperationResult::Failed(why)) = world.result(1) else { panic!("{:?}", world.result(1)) };
         assert_eq!(
             why,
-            &format!("{slot} ended with code 3, 3 times in a row, on {node}; its last output: no such file")
+            &format!(
+                "{slot} ended with code 3, 3 times in a row, on {node}; its last output: reading config | no such file"
+            )
         );
         world.settle();
         let old = (0..3).filter(|ordinal| world.claim(&format!("web/{ordinal}")).version.0 == 1).count();
