@@ -48,7 +48,7 @@ long   downtime        -            tests/long.sh site table 1,2,3,5,7
 long   patroni         -            tests/long.sh patroni 3
 long   keepalived      -            tests/long.sh keepalived 3
 long   reboot          -            tests/long.sh reboot 3
-long   names           -            QUORATE_ONLY=::timed_ tests/long.sh names
+long   names           -            tests/long.sh name-cost
 long   paced-mariadb   -            tests/long.sh paced-mariadb
 long   release         -            tests/long.sh site laptop speed
 long   idle-host       -            tests/long.sh site front idle
@@ -61,7 +61,7 @@ extra  front           -            tests/long.sh front
 extra  sickness        -            tests/long.sh sickness 5
 extra  mariadb         -            tests/long.sh mariadb
 extra  mariadb-large   -            tests/long.sh paced-mariadb 10240
-extra  backups         -            QUORATE_ONLY=::timed_ tests/long.sh large-backups
+extra  backups         -            tests/long.sh large-backups
 extra  soak            -            tests/long.sh soak 1800 50
 TABLE
 

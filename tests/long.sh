@@ -10,7 +10,6 @@
 # QUORATE_SEED repeats the timings and faults of a run, which prints its own. QUORATE_KEEP=1 keeps the folder of a run that failed.
 # QUORATE_PROGRAM names another build for the nodes, such as a release. QUORATE_TESTS names the program of the system tests, if
 # that is built already. Other test programs are used if they lie beside it, under the names that they have in the table.
-# QUORATE_ONLY chooses those of a form's tests whose names contain this text.
 set -euo pipefail
 # Other work fills this machine's disk and memory, which must not change a verdict.
 export QUORATE_NO_ROOM_WARNINGS=1
@@ -96,8 +95,6 @@ run_tests() { # [PROGRAM/]BEGINNING [ordinary]: runs the ignored tests, or the o
     mapfile -t names < <(list_tests "$program" "${1#*/}" | grep -vxFf <(list_tests "$program" "${1#*/}" --ignored))
   fi
   [ ${#names[@]} != 0 ] || fail "no test begins with $1"
-  mapfile -t names < <(printf '%s\n' "${names[@]}" | grep -F -- "${QUORATE_ONLY:-}")
-  [ ${#names[@]} != 0 ] || fail "no test that begins with $1 has $QUORATE_ONLY in its name"
   for part in "${!TESTS_OF[@]}"; do
     # The part `released` is three builds, and a form needs one at most.
     [[ -n ${TESTS_OF[$part]} && $part != released ]] || continue
