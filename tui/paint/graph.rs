@@ -137,26 +137,30 @@ impl LoadGraph {
                         .values()
                         .all(|node| u64::from(node.resources.usage.cpu_used.0) < 2 * MAGNIFIED_TOP)
             });
-        let usages = nodes
-            .iter()
-            .filter(|node| node.observed || nodes.len() == 1)
-            .map(|node| node.resources.usage)
-            .map(|usage| match kind {
+        let mut now = 0;
+        let mut limit = 0;
+        for node in nodes {
+            if !node.observed && nodes.len() > 1 {
+                continue;
+            }
+            let usage = &node.resources.usage;
+            let (used, total) = match kind {
                 LoadKind::Cpu => (u64::from(usage.cpu_used.0), u64::from(usage.cpu_total.0)),
                 LoadKind::Memory => (usage.memory_used.0, usage.memory_total.0),
                 LoadKind::Network => (usage.network_in_bps.saturating_add(usage.network_out_bps) >> 10, 0),
-            });
-        let (now, limit) = usages.reduce(|sum, one| (sum.0 + one.0, sum.1 + one.1)).unzip();
+            };
+            now += used;
+            limit += total;
+        }
         match nodes.first().filter(|_| nodes.len() == 1).and_then(|node| outlook.node_loads.get(&node.name)) {
-            Some(series) => LoadGraph {
-                is_magnified,
-                ..LoadGraph::of_series(outlook, kind, &[series], limit.unwrap_or(0))
-            },
+            Some(series) => {
+                LoadGraph { is_magnified, ..LoadGraph::of_series(outlook, kind, &[series], limit) }
+            }
             None => LoadGraph {
                 kind,
-                values: vec![now.filter(|_| nodes.iter().any(|node| node.observed))],
+                values: vec![nodes.iter().any(|node| node.observed).then_some(now)],
                 room: 1,
-                limit: limit.unwrap_or(0),
+                limit,
                 is_magnified,
             },
         }

@@ -109,7 +109,7 @@ impl Keymap {
 
     pub fn match_keys(&self, keys: &[Chord], context: u16) -> KeyMatch {
         let mut fitting =
-            self.bindings.iter().filter(|b| b.keys.starts_with(keys) && b.entry.is_available_in(context));
+            self.bindings.iter().filter(|b| b.entry.is_available_in(context) && b.keys.starts_with(keys));
         match fitting.next() {
             None => KeyMatch::NoMatch,
             Some(b) if b.keys.len() == keys.len() => KeyMatch::Command(b.entry.cmd),
