@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::ids::{BootId, ClusterId, NodeId, ServiceName};
+use quorate_model::ids::{BootId, ClusterId, LeaseEpoch, NodeId, ServiceName};
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 use quorate_state::incident_ledger::{AlertAspect, AlertTopic, IncidentLedger};
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::findings::{TopicFinding, find_outage, list_findings, outage_topic, quorum_topic, should_serve};
 use crate::alerts::find_silence;
 use crate::incidents::serving::{is_serving, list_instances};
-use crate::model::ClusterView;
+use crate::model::{ClusterView, NodeView};
 use crate::problem::ProblemSubject;
 
 /// How long an alert still counts as critical after it was last critical. A crash-looping service is briefly up;
@@ -29,6 +29,9 @@ pub struct LastClusterSight {
     at: WallMs,
     /// The boot of each voter.
     boots: BTreeMap<NodeId, BootId>,
+    /// The lease epoch of each voter. Empty if an earlier release has stored the sight.
+    #[serde(default)]
+    lease_epochs: BTreeMap<NodeId, LeaseEpoch>,
 }
 
 /// One occurrence of a topic. Time accumulates across short breaks, so that a crash loop counts once.
@@ -127,12 +130,13 @@ impl TopicWatch {
         if let Some((_, age)) = &mut self.blackout {
             *age = *age + passed;
         }
-        let voters = view.nodes.values().filter(|node| node.voter);
-        let boots = voters.map(|node| (node.name.clone(), node.boot_id.clone())).collect();
+        let voters = || view.nodes.values().filter(|node| node.voter);
+        let boots = voters().map(|node| (node.name.clone(), node.boot_id.clone())).collect();
         let before = self.last_sight.replace(LastClusterSight {
             cluster: view.cluster.id.clone(),
             at: view.at,
             boots,
+            lease_epochs: voters().map(|node| (node.name.clone(), node.lease_epoch)).collect(),
         });
         if !saw_cluster {
             self.note_return(view, before);
@@ -219,7 +223,7 @@ impl TopicWatch {
     /// Accounts for the time since `before`, if no other node has watched the cluster meanwhile.
     ///
     /// The first leader after a blackout has the newest log, so it belonged to the last quorum. A node that was away
-    /// alone returns as a follower, and finds the events that the others have written.
+    /// alone finds that the others have written events, or, in a quiet cluster, that they have kept their leases.
     fn note_return(&mut self, view: &ClusterView, before: Option<LastClusterSight>) {
         let has_led = self.led_return == Some(true);
         if let Some(spell) = self.spells.get_mut(&quorum_topic()) {
@@ -231,14 +235,25 @@ impl TopicWatch {
         if view.events.iter().any(|event| unwatched.contains(&event.at)) {
             return;
         }
+        let stayed = list_unbroken_leases(view, &before, has_led);
+        if stayed.iter().any(|node| node.has_receivers) {
+            return;
+        }
+        let kept_quorum = !stayed.is_empty();
         let has_rebooted = list_rebooted(view, &before).contains(&&view.me);
         let is_blackout = has_rebooted || view.at.duration_since(before.at) >= self.after;
         let mut ends = Vec::new();
         // A single node that was only stopped has left its instances running.
-        if has_led && is_blackout && (has_rebooted || view.standing.voters > 1) {
+        if has_led && !kept_quorum && is_blackout && (has_rebooted || view.standing.voters > 1) {
             ends.push((quorum_topic(), view.at));
         }
         for name in self.started.iter().flatten() {
+            // Nobody has watched, but only this node was away, so only what depends on it can have stopped with it.
+            let runs_elsewhere =
+                view.services.get(name).is_some_and(|row| row.nodes.iter().any(|node| *node != view.me));
+            if kept_quorum && runs_elsewhere {
+                continue;
+            }
             let topic = outage_topic(name);
             if self.spells.get(&topic).is_some_and(|spell| spell.is_present) {
                 ends.push((topic, view.at));
@@ -303,6 +318,25 @@ fn list_rebooted<'a>(view: &'a ClusterView, before: &LastClusterSight) -> Vec<&'
     let rows = view.nodes.values();
     let rebooted = rows.filter(|node| before.boots.get(&node.name).is_some_and(|boot| *boot != node.boot_id));
     rebooted.map(|node| &node.name).collect()
+}
+
+/// Lists the other voters that have held a lease ever since `before`. They prove that the cluster went on, because
+/// only a quorum renews a lease, and one that has expired returns only with a higher epoch.
+fn list_unbroken_leases<'a>(
+    view: &'a ClusterView,
+    before: &LastClusterSight,
+    has_led: bool,
+) -> Vec<&'a NodeView> {
+    let absence = view.at.duration_since(before.at);
+    let is_unbroken = |node: &NodeView| {
+        // A lease outlasts a short blackout, which the first leader still has to report.
+        let may_span_blackout = has_led && absence.0 <= 2 * node.lease_left_ms;
+        node.lease_left_ms > 0
+            && !node.isolated
+            && !may_span_blackout
+            && before.lease_epochs.get(&node.name) == Some(&node.lease_epoch)
+    };
+    view.nodes.values().map(|node| &**node).filter(|node| node.name != view.me && is_unbroken(node)).collect()
 }
 
 /// True if the service was only out of sight.

@@ -7,7 +7,7 @@ use quorate_state::incident::IncidentStatus::{self, Better, Firing, Resolved, Wo
 use quorate_state::incident_ledger::IncidentMessage;
 
 use super::*;
-use crate::{IncidentStep, IncidentTracker, NodeState, Problem, ProblemKind, ServiceView};
+use crate::{IncidentStep, IncidentTracker, NodeState, NodeView, Problem, ProblemKind, ServiceView};
 
 /// The leader n1 of three nodes with receivers. The services `api` and `web` are healthy.
 struct WatchingNode {
@@ -99,9 +99,36 @@ impl WatchingNode {
     fn set_cut_off(&mut self, is_cut_off: bool) {
         self.view.standing.quorum = !is_cut_off;
         self.view.standing.others_may_decide = is_cut_off;
+        if is_cut_off {
+            self.change_peers(|peer| peer.lease_epoch.0 += 1);
+        }
     }
 
+    fn change_peers(&mut self, change: fn(&mut NodeView)) {
+        for name in ["n2", "n3"] {
+            change(Arc::make_mut(&mut self.view.nodes[&id(name)]));
+        }
+    }
+
+    /// Reboots n1, while the other nodes lose their leases.
     fn reboot(&mut self, seconds: u64) {
+        self.reboot_alone(seconds);
+        self.change_peers(|peer| peer.lease_epoch.0 += 1);
+    }
+
+    /// Shows an instance of `web` that has only just started.
+    fn restart_web_on(&mut self, host: &str) {
+        let mut scene = Scene::new(&["n1", "n2", "n3"]);
+        scene.deploy("web", "");
+        scene.runs("web/0", host, InstancePhase::Running, Health::Healthy);
+        for (key, mut row) in scene.view(None).instances {
+            Arc::make_mut(&mut row).started_at = Some(self.view.at);
+            self.view.instances.insert(key, row);
+        }
+        self.service("web").nodes = vec![id(host)];
+    }
+
+    fn reboot_alone(&mut self, seconds: u64) {
         self.tracker =
             IncidentTracker::new(&NotifyConfig::default(), None, self.tracker.last_sight().cloned());
         self.view.at.0 += seconds * 1_000;
@@ -246,6 +273,43 @@ fn a_quick_reboot_and_the_return_of_one_node_are_no_blackout() {
         node.watch(2);
         node.view.standing.leader = Some(id("n1"));
         assert_eq!(node.watch(100), []);
+    }
+}
+
+#[test]
+fn a_rollout_at_the_return_of_one_node_is_no_outage() {
+    for first_leader in ["n1", "n2"] {
+        let mut node = WatchingNode::new();
+        node.reboot_alone(60);
+        node.restart_web_on("n2");
+        node.view.standing.leader = Some(id(first_leader));
+        assert_eq!(node.watch(2), []);
+        node.view.standing.leader = Some(id("n1"));
+        assert_eq!(node.watch(200), []);
+    }
+}
+
+#[test]
+fn a_blackout_is_reported_before_the_other_nodes_have_rejoined() {
+    let changes: [fn(&mut NodeView); 2] = [|peer| peer.isolated = true, |peer| peer.lease_left_ms = 0];
+    for change in changes {
+        let mut node = WatchingNode::new();
+        node.reboot_alone(60);
+        node.change_peers(change);
+        node.restart_web_on("n2");
+        assert_eq!(node.watch(20), [Resolved]);
+        assert_eq!(node.last_news(), ["web", "web"]);
+    }
+}
+
+#[test]
+fn the_only_node_with_receivers_reports_just_what_was_down_with_it() {
+    for (host, expected) in [("n1", vec![Resolved]), ("n2", vec![])] {
+        let mut node = WatchingNode::new();
+        node.change_peers(|peer| peer.has_receivers = false);
+        node.reboot_alone(60);
+        node.restart_web_on(host);
+        assert_eq!(node.watch(20), expected);
     }
 }
 
