@@ -1,5 +1,7 @@
 //! The commands that list alerts, test their receivers and silence them.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use quorate_model::text::clean_line;
 use quorate_model::units::{Millis, WallMs};
@@ -155,13 +157,7 @@ pub(super) fn status_lines(view: &ClusterView) -> String {
     let mut text = String::new();
     if let Some(incident) = &view.cluster.incident {
         if incident.is_open() {
-            let reached = Vec::from_iter(incident.delivery.reached.iter().map(String::as_str)).join(", ");
-            text += &format!(
-                "incident {} since {}; notified: {}\n",
-                incident.number,
-                format_time(incident.began_at.0),
-                if reached.is_empty() { "nobody yet" } else { &reached }
-            );
+            text += &describe_open_incident(incident.began_at, &incident.delivery.reached);
         }
         text.extend(incident.list_failures().map(|why| format!("NOT NOTIFIED: {}\n", clean_line(why))));
     }
@@ -175,4 +171,28 @@ pub(super) fn status_lines(view: &ClusterView) -> String {
         );
     }
     text
+}
+
+/// Leaves out the number that notifications carry, because `quorate incidents` counts differently: from the newest, and
+/// including those of which nobody was notified.
+fn describe_open_incident(began_at: WallMs, reached: &BTreeSet<String>) -> String {
+    let reached = Vec::from_iter(reached.iter().map(String::as_str)).join(", ");
+    format!(
+        "incident since {} (see `quorate incidents`); notified: {}\n",
+        format_time(began_at.0),
+        if reached.is_empty() { "nobody yet" } else { &reached }
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_open_incident_is_named_by_its_time_and_not_by_a_number() {
+        assert_eq!(
+            describe_open_incident(WallMs(60_000), &BTreeSet::from(["webhook".to_owned()])),
+            "incident since 1970-01-01T00:01:00Z (see `quorate incidents`); notified: webhook\n"
+        );
+    }
 }
