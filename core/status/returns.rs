@@ -119,6 +119,22 @@ impl Narrator<'_> {
         named.or(forms!["Bring the {noun} back. {rejoins}."])
     }
 
+    /// The advice for a single node that was declared dead and has no vote, as after another host has taken its place.
+    pub fn advise_leaving(&self, nodes: &[NodeId]) -> Option<FittedText> {
+        let [node] = nodes else { return None };
+        let row = self.find_node(node)?;
+        if row.state != NodeState::Fenced || !row.fencing.attested || row.voter {
+            return None;
+        }
+        self.voice.note_act(&Act::BringBack(node.clone()));
+        let leave = self.name_act(Act::Leave(node.clone()));
+        Some(forms![
+            "If {node} is gone for good, run `{leave}`. Otherwise power it on again.",
+            "If it is gone for good, run `{leave}`.",
+            "Remove the node if it is gone for good, or power it on again.",
+        ])
+    }
+
     fn advise_keeping_off(&self, nodes: &[NodeId]) -> FittedText {
         let Some(first) = nodes.first() else { return FittedText::default() };
         let names = name_some(nodes, "and");

@@ -108,11 +108,14 @@ fn describe_mark(data: &DataView) -> Option<String> {
 }
 
 impl ClusterView {
-    /// A note on the data that accepted losses have left behind, since no alert points to them.
+    /// A note on the data that accepted losses have left behind, since no alert points to them. Those on a removed node
+    /// are beyond reach, so they leave nothing to decide.
     pub fn describe_kept_data(&self) -> Option<String> {
         let mut kept = self.data.values().filter(|data| {
             data.find_unaccepted_loss().is_none()
-                && data.other_copies().any(|copy| copy.kind == DataCopyKind::LeftBehind)
+                && data
+                    .other_copies()
+                    .any(|copy| copy.kind == DataCopyKind::LeftBehind && self.nodes.contains_key(&copy.node))
         });
         let first = &kept.next()?.instance;
         Some(match kept.count() {

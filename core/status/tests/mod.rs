@@ -490,3 +490,16 @@ fn a_held_service_without_a_primary_is_told_to_end_the_hold() {
         assert!(table.describe_hold(&view).unwrap().ends_with("quorate unhold db"));
     }
 }
+
+#[test]
+fn leave_is_advised_for_a_dead_node_once_it_has_no_vote() {
+    for (attested, voter, is_advised) in [(true, false, true), (true, true, false), (false, false, false)] {
+        let mut view = build_view(scenes::lose_node);
+        let row = scenes::edit_node(&mut view, 5);
+        row.state = NodeState::Fenced;
+        row.fencing.attested = attested;
+        row.voter = voter;
+        let [.., advice] = read_lines(&view, 200, 0);
+        assert_eq!(advice.contains("quorate leave n5"), is_advised, "{advice}");
+    }
+}

@@ -418,6 +418,12 @@ impl SilentNodes {
             FittedText::default()
         };
         let may_be_replaced = !is_demo && !self.is_split && narrator.is_startable(first);
+        if may_be_replaced
+            && self.damage.down.is_empty()
+            && let Some(advice) = narrator.advise_leaving(&self.nodes)
+        {
+            return advice;
+        }
         let replacement = FittedText::new(
             may_be_replaced.then(|| format!("To replace the host instead, see `quorate why {first}`.")),
         );

@@ -294,3 +294,16 @@ fn an_instance_that_has_its_data_is_not_offered_an_unreachable_copy() {
     data.copies[1].reachable = false;
     assert!(!offers_copy(&data));
 }
+
+#[test]
+fn data_that_were_left_on_a_removed_node_get_no_note() {
+    let mut s = recording_cluster();
+    s.deploy("db", "state: {dir: data, max_loss: all}");
+    let first = s.runs_with_data("db/0", "n2");
+    s.ends("db/0", first);
+    s.runs_with_data("db/0", "n3");
+    let mut view = s.view(None);
+    assert!(view.describe_kept_data().is_some());
+    view.nodes.remove(&id("n2"));
+    assert_eq!(view.describe_kept_data(), None);
+}
