@@ -245,7 +245,11 @@ fn explain_instance(
 ) -> Explanation {
     let node = &claim.node;
     let mut because: Vec<String> = waiting.iter().map(|waiting| waiting.cause.to_string()).collect();
-    if state != InstanceState::Running {
+    // The output and the failures are those of earlier runs. They explain nothing if the last run was seen to be well.
+    let has_recovered = ctx
+        .instance_report(slot, claim)
+        .is_some_and(|report| matches!(report.phase, InstancePhase::Running) && report.health.is_good());
+    if state != InstanceState::Running && !has_recovered {
         let lines: Vec<&str> =
             ctx.instance_report(slot, claim).into_iter().flat_map(InstanceReport::last_output).collect();
         because.extend(ended_runs::describe_output(&lines));

@@ -481,3 +481,18 @@ fn enough_voters_without_a_leader_are_an_election_and_no_loss_of_quorum() {
     assert!(!quorate_formats::verdicts::says_no_quorum(&view.standing.sentence));
     assert!(view.decisions.is_empty());
 }
+
+#[test]
+fn why_quotes_no_error_that_an_instance_had_overcome_before_its_node_was_lost() {
+    for (health, is_quoted) in [(Health::Healthy, false), (Health::Starting, true)] {
+        let mut s = three_with_services();
+        let slots = &mut s.observed.nodes.get_mut(&id("n2")).unwrap().report.slots;
+        let report = slots.get_mut(&slot("db/0")).unwrap().instance.as_mut().unwrap();
+        report.health = health;
+        report.detail = InstanceDetail::LastOutput("the port is taken".to_owned());
+        s.silent("n2", 6_000);
+        s.lose("n2");
+        let why = why_text(&s.view(None), "db/0");
+        assert_eq!(why.contains("it wrote: the port is taken"), is_quoted, "{why}");
+    }
+}
