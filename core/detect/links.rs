@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{NodeId, Segment};
-use quorate_model::reach::{LinkVerdict, LinkVerdictKind};
+use quorate_model::reach::{LinkReport, LinkVerdict, LinkVerdictKind};
 use quorate_model::units::Millis;
 
 use super::matrix::{Matrix, NodeIndex, PairState};
@@ -255,12 +255,28 @@ struct FlappingLink {
     reporters: BTreeSet<NodeIndex>,
 }
 
+/// True if too few changes are left without those from before the other node's start. A node's first answer counts as no
+/// change, so a link that has come up lately without any change dates that start.
+fn is_due_to_restarts(matrix: &Matrix<'_>, from: NodeIndex, to: NodeIndex, link: &LinkReport) -> bool {
+    let Some(other) = matrix.recent_row(to) else { return false };
+    let back =
+        other.row.links.iter().find(|back| back.to == *matrix.nodes[from] && back.segment == link.segment);
+    back.filter(|back| back.ok && back.changes.is_empty()).is_some_and(|back| {
+        let steady_for = back.state_age + matrix.row_age(to);
+        let later = link.changes.iter().filter(|age| **age + matrix.row_age(from) < steady_for);
+        later.count() < MIN_FLAPPING_CHANGES
+    })
+}
+
 fn find_flapping_links(matrix: &Matrix<'_>) -> Vec<LinkVerdict> {
     let mut found: BTreeMap<(NodeIndex, NodeIndex, &Segment), FlappingLink> = BTreeMap::new();
     for from in 0..matrix.nodes.len() {
         let Some(row) = matrix.recent_row(from).filter(|row| !row.calm) else { continue };
         for link in row.row.links.iter().filter(|link| link.changes.len() >= MIN_FLAPPING_CHANGES) {
             let Some(to) = matrix.index_of(&link.to) else { continue };
+            if is_due_to_restarts(matrix, from, to, link) {
+                continue;
+            }
             let flaps = found.entry((from.min(to), from.max(to), &link.segment)).or_default();
             let oldest = link.changes.last().copied().unwrap_or_default() + matrix.row_age(from);
             flaps.changes = flaps.changes.max(link.changes.len());

@@ -474,3 +474,18 @@ fn every_small_matrix_puts_each_node_on_exactly_one_side() {
         }
     }
 }
+
+#[test]
+fn restarts_of_a_node_are_no_flapping_link() {
+    let text = "
+        mgmt | n1 n2 n3
+        n1   | .  ~  +
+        n2   | +  .  +
+        n3   | +  +  .";
+    check("n3", text, "flapping mgmt: n1 | n2 by n1");
+    let mut picture = read(text);
+    for link in picture.rows.get_mut("n2").unwrap() {
+        link.state_age = Millis(5_500);
+    }
+    assert!(picture.seen_by("n3", None).links.is_empty());
+}

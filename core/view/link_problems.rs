@@ -10,7 +10,7 @@ use crate::model::{ClusterView, NodeView};
 use crate::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::wording::{format_count, round_to_seconds};
 
-/// Two restarts of a node look like flapping too, for a minute.
+/// Restarts of a node look like flapping too, until that node reports its own links again.
 const QUIET_FLAPPING: Millis = Millis(120_000);
 
 impl NodeView {
