@@ -86,14 +86,60 @@ fn render_availability(list: &IncidentList) -> String {
             times.describe_share().unwrap_or_default(),
         ]);
     }
-    format!("\n{}", table.render(""))
+    format!("\n{}{}", table.render(""), describe_short_pauses(list))
+}
+
+/// Accounts for the difference between the table and the reports.
+fn describe_short_pauses(list: &IncidentList) -> String {
+    let times = list.availability.keys().map(|name| (name, list.measure_unlisted_downtime(name).0));
+    let pauses: Vec<String> =
+        times.filter(|(_, ms)| *ms > 0).map(|(name, ms)| format!("{name} {}", format_duration(ms))).collect();
+    if pauses.is_empty() {
+        return String::new();
+    }
+    format!("\nDOWN includes pauses that were too short to be listed as incidents: {}\n", pauses.join(", "))
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_view::incidents::ServiceAvailability;
+    use quorate_model::units::WallMs;
+    use quorate_view::incidents::{AffectedSubject, IncidentReport, ServiceAvailability, TimeSpan};
+    use quorate_view::{ProblemKind, ProblemSubject};
 
     use super::*;
+
+    #[test]
+    fn the_downtime_that_no_incident_reports_is_named() {
+        let pause = TimeSpan { from: WallMs(0), until: WallMs(3_200) };
+        let outage = TimeSpan { from: WallMs(20_000), until: WallMs(29_200) };
+        let affected = vec![AffectedSubject {
+            subject: ProblemSubject::Service("db".parse().unwrap()),
+            down_ms: outage.length(),
+            down: vec![outage],
+            unanswered_ms: Millis(0),
+            unanswered: Vec::new(),
+            failed_requests: 0,
+            cut_off: Vec::new(),
+            degraded: Vec::new(),
+        }];
+        let mut list = IncidentList::default();
+        list.items.push(IncidentReport {
+            cause: "n1 was lost".to_owned(),
+            kind: ProblemKind::NodeLost,
+            span: outage,
+            ongoing: false,
+            affected,
+            unknown: Vec::new(),
+            lost_writes: Vec::new(),
+            changes: Vec::new(),
+        });
+        let times =
+            ServiceAvailability { known_ms: Millis(80_000), down_ms: Millis(12_400), unknown_ms: Millis(0) };
+        list.availability.insert("db".parse().unwrap(), times);
+        list.downtime.insert("db".parse().unwrap(), vec![pause, outage]);
+        let text = render_availability(&list);
+        assert!(text.ends_with("as incidents: db 3.2s\n"), "{text}");
+    }
 
     #[test]
     fn the_table_counts_no_unknown_time_as_available() {

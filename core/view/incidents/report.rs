@@ -9,7 +9,7 @@ use quorate_state::describe_lost_writes;
 use serde::Serialize;
 
 use super::consequences::{LostWrites, RecordedChange};
-use super::spans::TimeSpan;
+use super::spans::{TimeSpan, subtract_spans, unite_spans};
 use crate::problem::{ProblemKind, ProblemSubject};
 use crate::table_cells::{format_duration, format_time};
 use crate::wording::{format_count, join_some};
@@ -66,6 +66,17 @@ pub struct ServiceAvailability {
     /// Includes the time in which requests failed.
     pub down_ms: Millis,
     pub unknown_ms: Millis,
+}
+
+impl IncidentList {
+    /// Returns the part of a service's downtime that none of the listed incidents reports.
+    pub fn measure_unlisted_downtime(&self, name: &ServiceName) -> Millis {
+        let rows =
+            self.items.iter().flat_map(|report| &report.affected).filter(|row| row.service() == Some(name));
+        let listed = unite_spans(rows.flat_map(|row| row.down.iter().chain(&row.unanswered)).copied());
+        let all = self.downtime.get(name).map_or(&[][..], Vec::as_slice);
+        Millis(subtract_spans(all, &listed).iter().map(|span| span.length().0).sum())
+    }
 }
 
 impl ServiceAvailability {
