@@ -67,7 +67,9 @@ fn claim_view(
         None => row,
     };
     let runs = ctx.state.runs.get(slot).filter(|runs| runs.token == claim.token);
-    if let Some(runs) = runs.filter(|_| !well && row.output.is_empty()) {
+    if state != InstanceState::Running && are_failures_outdated(ctx, slot, claim) {
+        row.output.clear();
+    } else if let Some(runs) = runs.filter(|_| !well && row.output.is_empty()) {
         row.output.clone_from(&runs.output);
     }
     row.finished = runs.filter(|_| ctx.state.finished_run(slot).is_some()).map(ended_runs::finished_view);
@@ -75,6 +77,16 @@ fn claim_view(
         row.state = InstanceState::Failed;
     }
     row
+}
+
+/// True if the failures of earlier runs explain nothing: the instance was well when it was last seen, or its node is gone
+/// and left no report.
+fn are_failures_outdated(ctx: &ViewContext<'_>, slot: &SlotId, claim: &Claim) -> bool {
+    ctx.state.finished_run(slot).is_none()
+        && match ctx.instance_report(slot, claim) {
+            Some(report) => matches!(report.phase, InstancePhase::Running) && report.health.is_good(),
+            None => ctx.is_gone(claim),
+        }
 }
 
 /// A fenced node that returns in the same boot, as one in a container does, may rejoin with its claims. A viewer without
@@ -245,11 +257,7 @@ fn explain_instance(
 ) -> Explanation {
     let node = &claim.node;
     let mut because: Vec<String> = waiting.iter().map(|waiting| waiting.cause.to_string()).collect();
-    // The output and the failures are those of earlier runs. They explain nothing if the last run was seen to be well.
-    let has_recovered = ctx
-        .instance_report(slot, claim)
-        .is_some_and(|report| matches!(report.phase, InstancePhase::Running) && report.health.is_good());
-    if state != InstanceState::Running && !has_recovered {
+    if state != InstanceState::Running && !are_failures_outdated(ctx, slot, claim) {
         let lines: Vec<&str> =
             ctx.instance_report(slot, claim).into_iter().flat_map(InstanceReport::last_output).collect();
         because.extend(ended_runs::describe_output(&lines));

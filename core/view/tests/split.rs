@@ -492,7 +492,9 @@ fn why_quotes_no_error_that_an_instance_had_overcome_before_its_node_was_lost() 
         report.detail = InstanceDetail::LastOutput("the port is taken".to_owned());
         s.silent("n2", 6_000);
         s.lose("n2");
-        let why = why_text(&s.view(None), "db/0");
-        assert_eq!(why.contains("it wrote: the port is taken"), is_quoted, "{why}");
+        for subject in ["db", "db/0"] {
+            let why = why_text(&s.view(None), subject);
+            assert_eq!(why.contains("it wrote: the port is taken"), is_quoted, "{why}");
+        }
     }
 }
