@@ -126,7 +126,6 @@ impl Narrator<'_> {
         if row.state != NodeState::Fenced || !row.fencing.attested || row.voter {
             return None;
         }
-        self.voice.note_act(&Act::BringBack(node.clone()));
         let leave = self.name_act(Act::Leave(node.clone()));
         Some(forms![
             "If {node} is gone for good, run `{leave}`. Otherwise power it on again.",

@@ -418,15 +418,6 @@ impl SilentNodes {
             FittedText::default()
         };
         let may_be_replaced = !is_demo && !self.is_split && narrator.is_startable(first);
-        if may_be_replaced
-            && self.damage.down.is_empty()
-            && let Some(advice) = narrator.advise_leaving(&self.nodes)
-        {
-            return advice;
-        }
-        let replacement = FittedText::new(
-            may_be_replaced.then(|| format!("To replace the host instead, see `quorate why {first}`.")),
-        );
         let advice = match self.state {
             NodeState::Fenced => revival.or(narrator.advise_power_on(&self.nodes)),
             NodeState::Alive | NodeState::Suspect if !self.is_split => {
@@ -449,8 +440,9 @@ impl SilentNodes {
         };
         match self.damage.down.first() {
             Some(service) => advice.followed_by(&narrator.ask_about_service(service)),
-            None if matches!(self.state, NodeState::Lost | NodeState::Fenced) => {
-                advice.followed_by(&replacement)
+            None if may_be_replaced && matches!(self.state, NodeState::Lost | NodeState::Fenced) => {
+                let replacement = forms!["To replace the host instead, see `quorate why {first}`."];
+                narrator.advise_leaving(&self.nodes).unwrap_or_else(|| advice.followed_by(&replacement))
             }
             None => advice,
         }
