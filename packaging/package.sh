@@ -163,7 +163,7 @@ CONTROL
   install -D -m 644 packaging/needrestart.conf "$root/etc/needrestart/conf.d/quorate.conf"
   echo /etc/needrestart/conf.d/quorate.conf >"$root/DEBIAN/conffiles"
   chmod 644 "$root"/DEBIAN/{control,md5sums,conffiles}
-  install -m 755 packaging/{postinst,prerm} "$root/DEBIAN/"
+  install -m 755 packaging/{postinst,prerm,postrm} "$root/DEBIAN/"
   dpkg-deb --root-owner-group -Zgzip --build "$root" "$out" >/dev/null
 }
 

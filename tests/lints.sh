@@ -8,7 +8,7 @@ source tests/parts/list.sh
 
 cargo clippy --profile lanes "$@" --all-targets --quiet -- -D warnings
 if has_shellcheck; then
-  find . -name target -prune -o -name '*.sh' -exec shellcheck --external-sources .ci/run packaging/{postinst,prerm} {} +
+  find . -name target -prune -o -name '*.sh' -exec shellcheck --external-sources .ci/run packaging/{postinst,prerm,postrm} {} +
 fi
 if has_testers; then
   "$(tests/parts/foreign.sh testers --built)/ruff" check --quiet --no-cache --select E,F,B --line-length 130 configs packaging sdk tests

@@ -91,6 +91,13 @@ fn an_upgrade_of_the_package_leaves_what_runs_alone() {
     assert_eq!(first("nodes").unwrap()["pid"], node_before["pid"]);
     done(&["rm", "/usr/sbin/policy-rc.d"]);
 
+    let older = pack_older_release(out.path());
+    let said = run(&["dpkg", "--install", &older]).unwrap_err();
+    assert!(said.contains("cannot go back to 0.12.0"), "{said}");
+    assert!(done(&["dpkg", "--status", "quorate"]).contains("install ok installed"));
+    assert_eq!(done(&["dpkg", "--verify", "quorate"]), "");
+    assert_eq!(first("nodes").unwrap()["pid"], node_before["pid"]);
+
     // The unit is now as release 0.8 left it, and an administrator has edited it.
     let edit = "cd /etc/systemd/system && rm -r quorate*.d && sed -i 's/^RestartSec=1/RestartSec=2/' quorate.service";
     done(&["sh", "-c", &format!("{edit} && systemctl daemon-reload")]);
@@ -115,12 +122,31 @@ fn an_upgrade_of_the_package_leaves_what_runs_alone() {
         if runs_on && node["pid"] != node_before["pid"] { Ok(()) } else { Err(format!("{now} {node}")) }
     });
 
+    // A stopped node may go back, so that the older release can restore its snapshot.
+    done(&["systemctl", "stop", "quorate"]);
+    done(&["dpkg", "--install", &older]);
+    done(&["dpkg", "--install", package]);
+    done(&["systemctl", "start", "quorate"]);
+    await_some("the node answers", || first("nodes"));
+
     let removed = done(&["dpkg", "--remove", "quorate"]);
     assert!(removed.contains("stay in /var/lib/quorate/node"), "{removed}");
     done(&["test", "!", "-e", "/var/lib/quorate/node/guard/socket"]);
     let left = host.command().args(["systemctl", "cat", "quorate"]).output().unwrap();
     assert!(!left.status.success(), "its unit is left");
     assert_eq!(done(&["find", "/etc/systemd/system", "-name", "*quorate*"]), "");
+}
+
+/// Makes a package that dpkg treats like that of 0.12: its prerm accepts a failed upgrade, and it has no postrm.
+fn pack_older_release(folder: &Path) -> String {
+    let script = r"umask 022
+        mkdir -p older/DEBIAN older/usr/bin
+        printf 'Package: quorate\nVersion: 0.12.0\nArchitecture: all\nMaintainer: -\nDescription: -\n' >older/DEBIAN/control
+        echo '#!/bin/sh' | tee older/DEBIAN/prerm >older/usr/bin/quorate
+        chmod +x older/DEBIAN/prerm older/usr/bin/quorate
+        dpkg-deb --build older";
+    assert!(Command::new("sh").args(["-ec", script]).current_dir(folder).status().unwrap().success());
+    folder.join("older.deb").display().to_string()
 }
 
 /// Checks the tar.gz, which has the same files as the Debian package and a note on where to put them.
