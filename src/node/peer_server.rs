@@ -11,13 +11,14 @@ use quorate_copies::protocol::StateFolderRequest;
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::ports::{Caller, InstanceLogStart};
 use quorate_model::ids::{ClusterId, NodeId, RaftId};
+use quorate_model::level::FeatureLevel;
 use quorate_proto::CallResult;
 use quorate_proto::cluster::Packet;
 use quorate_proto::cluster::bulk_server::Bulk;
 use quorate_proto::cluster::cluster_server::Cluster;
 use quorate_proto::error::ErrorCode;
-use quorate_state::Reply;
 use quorate_state::command::{Actor, Command, NodeAdmission, Proposal};
+use quorate_state::{Rejection, Reply};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -164,9 +165,11 @@ async fn admit_node(
     if context.applied_state().nodes.is_empty() {
         return Err(PeerRefusal::NoQuorum("the cluster is still being made".to_owned()));
     }
-    let keeps_log = match &command {
-        Command::AdmitNode(admission) | Command::AdmitByToken { admission, .. } => !admission.facts.is_agent,
-        _ => true,
+    let (keeps_log, level) = match &command {
+        Command::AdmitNode(admission) | Command::AdmitByToken { admission, .. } => {
+            (!admission.facts.is_agent, FeatureLevel::of_release(&admission.facts.release))
+        }
+        _ => (true, FeatureLevel::NEWEST),
     };
     let proposal = Proposal::new(Actor::Node(node), cluster_now(), command);
     let answer =
@@ -181,6 +184,10 @@ async fn admit_node(
         Ok(Reply::Admitted(raft_id)) => raft_id,
         Ok(other) => {
             return Err(refused(format!("admission was answered with {other:?}"), "upgrade this node"));
+        }
+        // A joining node tries again after a rejection, but waiting does not help a release that is too old.
+        Err(Rejection::Refused { because, remedy }) if level < context.applied_state().level => {
+            return Err(PeerRefusal::Refused { because, remedy: remedy.to_string() });
         }
         Err(rejection) => return Err(PeerRefusal::Rejected(rejection)),
     };

@@ -260,3 +260,48 @@ fn restore_snapshot_of(released: &Path) -> Value {
     assert_eq!(cluster.get(0, "kept"), "yes");
     done
 }
+
+#[test]
+fn a_node_that_is_too_old_to_join_ends_at_once_and_adds_nothing_to_the_log() {
+    let mut cluster = Cluster::prepared(2);
+    cluster.members[1].program = released();
+    cluster.start(0, &[]);
+    cluster.ready(0);
+    let token = cluster.json(0, &["join-token"]).unwrap();
+    let write = |cluster: &Cluster| {
+        cluster.json(0, &["kv", "put", "mark", "set"]).unwrap()["revision"].as_u64().unwrap()
+    };
+    // A young cluster still writes entries of its own.
+    await_some("a refused join leaves no entry between two writes", || {
+        let before = write(&cluster);
+        cluster.start(1, &["--token", token["token"].as_str().unwrap()]);
+        let (code, said) = cluster.ended(1);
+        assert!(code != 0 && said.contains("n2 cannot join: n2 runs "), "{said}");
+        assert!(!said.contains("not joined yet"), "{said}");
+        let after = write(&cluster);
+        if after == before + 1 { Ok(()) } else { Err(format!("revisions {before} and {after}")) }
+    });
+}
+
+#[test]
+fn the_released_program_restores_its_snapshot_over_a_finished_upgrade() {
+    let released = released();
+    let mut cluster = Cluster::prepared(1).of(&released).form();
+    cluster.put(0, "kept", "before");
+    let file = cluster.dir.path().join("saved");
+    let file = file.to_str().unwrap();
+    cluster.json_by(&released, 0, &["snapshot", "save", file]).unwrap();
+    cluster.stop(0);
+    cluster.go_on(0, Path::new(QUORATE));
+    await_some("the upgrade is finished", || cluster.json(0, &["version", "--finish-upgrade"]));
+    cluster.put(0, "kept", "after");
+    cluster.stop(0);
+    let config = cluster.file(0);
+    let restore = ["snapshot", "restore", file, "--config", config.to_str().unwrap()];
+    let sure = ["--confirm", "demo", "--reason", "going back"];
+    cluster.json_by(&released, 0, &[&restore[..], &sure].concat()).unwrap();
+    let mut cluster = cluster.of(&released);
+    cluster.start(0, &[]);
+    cluster.ready(0);
+    assert_eq!(cluster.get(0, "kept"), "before");
+}

@@ -7,7 +7,7 @@ use quorate_host::cluster_time::{cluster_now, correct_cluster_time};
 use quorate_host::lock::lock;
 use quorate_host::system::{boot_now, wall_now};
 use quorate_model::host_trouble::HostTrouble;
-use quorate_model::ids::{BootId, NodeId, RaftId};
+use quorate_model::ids::{BootId, NodeId, RaftId, Revision};
 use quorate_model::job::AgreedTime;
 use quorate_model::level::FeatureLevel;
 use quorate_model::units::{BootMs, Millis, WallMs};
@@ -56,13 +56,14 @@ pub(crate) fn refuse_boot(node: &NodeId, verdict: BootVerdict) -> Result<(), Rej
     Err(Rejection::Refused { because, remedy: remedy.into() })
 }
 
-/// Refuses a proposal that comes from a clone, or that would store the time of a wrong clock.
+/// Refuses a proposal that comes from a clone or would store the time of a wrong clock, and a futile admission.
 pub(crate) fn check_proposer(context: &NodeContext, proposal: &Proposal) -> Result<(), PeerRefusal> {
     match &proposal.command {
         Command::AdmitNode(admission) | Command::AdmitByToken { admission, .. }
             if context.replica.is_leader() =>
         {
-            check_admission(context, admission).map_err(PeerRefusal::Rejected)
+            check_admission(context, admission).map_err(PeerRefusal::Rejected)?;
+            try_admission(&context.applied_state(), proposal).map_err(PeerRefusal::Rejected)
         }
         Command::CreateToken { .. } | Command::ChangeHold(_, HoldChange::Begin { .. })
             if context.replica.is_leader() =>
@@ -71,6 +72,17 @@ pub(crate) fn check_proposer(context: &NodeContext, proposal: &Proposal) -> Resu
         }
         _ => Ok(()),
     }
+}
+
+/// Applies an admission to a copy of the State. A refused node asks again several times a second, and each attempt
+/// would otherwise enter the log.
+fn try_admission(state: &State, proposal: &Proposal) -> Result<(), Rejection> {
+    // The founder may ask before the creation of its cluster is applied.
+    if state.nodes.is_empty() {
+        return Ok(());
+    }
+    let tried = state.clone().apply(Revision(state.revision.0 + 1), std::slice::from_ref(proposal));
+    tried.answers.into_iter().try_for_each(|answer| answer.result.map(drop))
 }
 
 fn check_admission(context: &NodeContext, admission: &NodeAdmission) -> Result<(), Rejection> {
