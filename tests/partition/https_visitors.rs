@@ -192,6 +192,10 @@ fn a_front_of_release_0_12_is_converted_with_its_certificates() {
     cluster.await_output(0, &["why", "front"], "outdated");
     let orders = authority.count_orders();
 
+    let recipe = cluster.dir.path().join("front.yaml");
+    fs::write(&recipe, print_front(&cluster, &[])).unwrap();
+    let plan = ["deploy", "--dry-run", "-f", recipe.to_str().unwrap()];
+    cluster.await_output(0, &plan, "refuses connections for about a second");
     deploy_text(&cluster, &print_front(&cluster, &[]));
     assert!(!cluster.await_output(0, &["why", "front"], "front").contains("outdated"));
     // The issuer orders in turn, so it would have replaced the first certificate before this one.
