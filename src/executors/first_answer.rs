@@ -1,12 +1,14 @@
-//! Waits until a container without a health check answers, so that it does not take over a host name before it can serve.
+//! Waits until the port behind a container's host name answers, so that a release that cannot serve does not count as good.
 //!
 //! A connection proves nothing: the engine's proxy accepts one for a closed port, and many servers listen before they have
-//! loaded their application. So this sends a request, and accepts any answer.
+//! loaded their application. So this sends a request, and accepts any answer. Unless that answer alone decides when a
+//! serving container is stopped, a connection that stays open is enough, because a working site may ignore the request.
 
 use std::time::Duration;
 
 use quorate_model::routes::HOST_LABEL;
 use quorate_model::spec::{ServiceSpec, Workload};
+use quorate_model::units::Millis;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
@@ -14,29 +16,58 @@ use crate::probe_address::{ProbeAddress, find_published_port};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// The engine's proxy hangs up well within this time if nothing listens in the container.
+const OPEN_FOR: Duration = Duration::from_secs(2);
+/// A health check may pass before the server listens.
+const MIN_PATIENCE: Millis = Millis(60_000);
 
 pub(super) struct FirstRequest {
     address: ProbeAddress,
     text: String,
+    needs_answer: bool,
+    pub(super) container_port: u16,
+    /// After this time, the instance is unhealthy.
+    pub(super) patience: Millis,
 }
 
 impl FirstRequest {
-    /// `None` if the instance need not answer. Its ports have to be resolved.
-    pub(super) fn for_instance(spec: &ServiceSpec) -> Option<Self> {
+    /// `None` if the instance need not answer. Its ports have to be resolved. `is_adopted` means that it ran before this
+    /// node process did; an upgrade must not take it out of service.
+    pub(super) fn for_instance(spec: &ServiceSpec, is_adopted: bool) -> Option<Self> {
         let Workload::Container(container) = &spec.workload else { return None };
-        let names = spec.labels.get(HOST_LABEL).filter(|_| spec.overlaps && spec.health.check.is_none())?;
+        let needs_answer = spec.overlaps && spec.health.check.is_none();
+        // The check of a Compose file runs inside the container, and says nothing about the routed port.
+        let needs_listener = spec.looks_imported() && spec.job.is_none() && !is_adopted;
+        let names = spec.labels.get(HOST_LABEL).filter(|_| needs_answer || needs_listener)?;
+        let port = spec.find_offered_port()?;
+        let deadline = spec.update.unwrap_or_default().deadline;
         // Applications report a request for an unknown name as an error.
         let host = names.split_whitespace().next()?.split([',', '/']).next()?.replace('*', "www");
         Some(Self {
-            address: find_published_port(container, spec.find_offered_port()?),
+            address: find_published_port(container, port),
+            needs_answer,
+            container_port: container.ports.iter().find(|it| it.host == port).map_or(port, |it| it.container),
+            patience: spec.health.check.as_ref().map_or(deadline, |it| it.max_start_time().max(MIN_PATIENCE)),
             text: format!("HEAD / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"),
         })
     }
 
     pub(super) async fn repeat_until_answered(&self) {
-        while !timeout(TIMEOUT, self.is_answered()).await.unwrap_or(false) {
+        while !timeout(TIMEOUT, self.is_ready()).await.unwrap_or(false) {
             sleep(INTERVAL).await;
         }
+    }
+
+    async fn is_ready(&self) -> bool {
+        if self.needs_answer {
+            return self.is_answered().await;
+        }
+        timeout(OPEN_FOR, self.is_answered()).await.unwrap_or(false) || self.stays_connected().await
+    }
+
+    async fn stays_connected(&self) -> bool {
+        let Ok((mut stream, _)) = self.address.connect().await else { return false };
+        !matches!(timeout(OPEN_FOR, stream.read_u8()).await, Ok(Err(_)))
     }
 
     async fn is_answered(&self) -> bool {
@@ -53,13 +84,34 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn a_new_container_of_a_project_has_to_listen_on_its_routed_port() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let text = "name: web\ngroup: shop\nexecutor: docker\nlabels: {host: shop.example}\n\
+                    spec: {image: web, ports: ['auto:80']}";
+        let mut spec = parse_service(text, &SpecDefaults::default()).unwrap();
+        std::sync::Arc::make_mut(spec.container.get_or_insert_default()).keep_image_volumes = true;
+        let spec = spec.resolve_ports(&[listener.local_addr().unwrap().port()]);
+        assert!(FirstRequest::for_instance(&spec, true).is_none());
+        let request = FirstRequest::for_instance(&spec, false).unwrap();
+        assert_eq!(request.container_port, 80);
+        for is_listening in [false, true] {
+            let proxy = async {
+                drop(listener.accept().await.unwrap());
+                let connection = listener.accept().await.unwrap();
+                is_listening.then_some(connection)
+            };
+            assert_eq!(tokio::join!(request.is_ready(), proxy).0, is_listening);
+        }
+    }
+
+    #[tokio::test]
     async fn an_accepted_connection_is_no_answer_but_an_error_page_is() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let text = "name: web\nexecutor: docker\nlabels: {host: shop.example}\nupdate: {order: overlap}\n\
                     spec: {image: web, ports: ['auto:80']}";
         let spec = parse_service(text, &SpecDefaults::default()).unwrap();
         let spec = spec.resolve_ports(&[listener.local_addr().unwrap().port()]);
-        let request = FirstRequest::for_instance(&spec).unwrap();
+        let request = FirstRequest::for_instance(&spec, false).unwrap();
         for answer in ["", "HTTP/1.1 404 Not Found\r\n\r\n"] {
             let serve = async {
                 let (mut stream, _) = listener.accept().await.unwrap();

@@ -35,7 +35,9 @@ use crate::certificate_watch::watch_certificates;
 use crate::first_answer::FirstRequest;
 use crate::health_probe::{ProbeTarget, probe_health};
 use crate::health_tracker::HealthTracker;
-use crate::inventory::{HealthCheckTask, InstanceInventory, ObservedRun, strip_volatile_fields};
+use crate::inventory::{
+    AwaitedAnswer, HealthCheckTask, InstanceInventory, ObservedRun, strip_volatile_fields,
+};
 use crate::last_output::{read_last_lines, read_log_end};
 use crate::port_listeners::{InstanceProcesses, ListenerSearch};
 use crate::shared_query::SharedQuery;
@@ -62,6 +64,7 @@ pub(super) struct InstancesShared {
     pub(super) owner: String,
     /// How long an instance must run before it counts as healthy, unless its service sets its own value.
     min_uptime: Millis,
+    created_at: BootMs,
     pub(super) engines: Vec<TrackedEngine>,
     pub(super) secret_reader: tokio::sync::SetOnce<addresses::SecretReader>,
     inventory: Mutex<InstanceInventory>,
@@ -86,6 +89,7 @@ impl Instances {
             layout,
             node,
             min_uptime,
+            created_at: boot_now(),
             engines: engines.into_iter().map(TrackedEngine::new).collect(),
             secret_reader: tokio::sync::SetOnce::new(),
             inventory: Mutex::default(),
@@ -460,9 +464,10 @@ impl InstancesShared {
             let watch = watch_certificates(self.clone(), target, start.spec.health.check.clone()?, port);
             Some(AbortOnDropHandle::new(tokio::spawn(watch)))
         });
-        let first_request = FirstRequest::for_instance(&start.spec).map(|request| {
+        let first_request = FirstRequest::for_instance(&start.spec, begun < self.created_at).map(|request| {
+            let (deadline, port) = (at + request.patience, request.container_port);
             let task = tokio::spawn(self.clone().await_first_answer(run.clone(), request));
-            (at + start.spec.update.unwrap_or_default().deadline, AbortOnDropHandle::new(task))
+            AwaitedAnswer { deadline, port, _task: AbortOnDropHandle::new(task) }
         });
         let check = start.spec.health.check.clone().map(|check| {
             // A run that is already this old was healthy under the previous node process, or it would have been

@@ -82,13 +82,21 @@ pub(super) struct ObservedRun {
     /// How long the run must last before it counts as healthy.
     pub(super) min_uptime: Millis,
     pub(super) check: Option<HealthCheckTask>,
-    /// While the run has yet to answer its first request: when it becomes unhealthy, and the task that asks.
-    pub(super) first_request: Option<(BootMs, AbortOnDropHandle<()>)>,
+    /// Present until the run has answered its first request.
+    pub(super) first_request: Option<AwaitedAnswer>,
     pub(super) certificates: Option<Box<CertificatesReport>>,
     pub(super) certificate_task: Option<AbortOnDropHandle<()>>,
     /// For each address with an `attach` program: why its last call failed.
     pub(super) attach_notes: BTreeMap<std::net::IpAddr, Option<InstanceNote>>,
     pub(super) _attach_tasks: Vec<AbortOnDropHandle<()>>,
+}
+
+pub(super) struct AwaitedAnswer {
+    /// When the run becomes unhealthy.
+    pub(super) deadline: BootMs,
+    /// The port inside the container.
+    pub(super) port: u16,
+    pub(super) _task: AbortOnDropHandle<()>,
 }
 
 pub(super) struct HealthCheckTask {
@@ -202,12 +210,14 @@ impl InstanceInventory {
             }
         }
         if instance.health.is_good()
-            && let Some((deadline, _)) = &observed.first_request
+            && let Some(AwaitedAnswer { deadline, port, .. }) = &observed.first_request
         {
             // The leader waits for the node's verdict on a container without a check.
             instance.health = if now < *deadline { Health::Starting } else { Health::Unhealthy };
-            if instance.last_output().next().is_none() {
-                instance.detail = InstanceDetail::Message("it does not answer HTTP requests yet".to_owned());
+            if now >= *deadline || instance.last_output().next().is_none() {
+                instance.detail = InstanceDetail::Message(format!(
+                    "nothing answers on port {port} of the container, to which its host name is routed"
+                ));
             }
         }
         if instance.health.is_good() && now.duration_since(observed.begun) < observed.min_uptime {
