@@ -261,7 +261,7 @@ impl<'a> ImportContext<'a> {
         }
     }
 
-    fn advise_storing_variables(&self) -> String {
+    pub fn advise_storing_variables(&self) -> String {
         let project = self.options.name.as_deref().unwrap_or("PROJECT");
         format!("store your .env with `ssh HOST sudo quorate config put {project}.env --secret -f - <.env`")
     }

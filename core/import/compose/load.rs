@@ -200,6 +200,15 @@ impl ProjectLoader<'_> {
         };
         name.retain(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
         match name.trim_start_matches(['-', '_']) {
+            // An archive has neither the folder's name nor, usually, its `.env`, so both remedies come at once.
+            "" if context.options.is_archive => {
+                let remedy = format!(
+                    "add a first line such as name: shop. If the project is deployed, use the name in `quorate services`. \
+                     If it has variables, also {}",
+                    context.advise_storing_variables()
+                );
+                context.fail(at, "the Compose project needs a name", &remedy)
+            }
             "" => context.fail(at, "the Compose project needs a name", "add a first line such as name: shop"),
             name if name.len() > 60 => context.fail(at, "the project's name is too long", "shorten it"),
             name => Some(name.to_ascii_lowercase()),
