@@ -252,12 +252,17 @@ fn lacks_first_copy(view: &ClusterView, data: &DataView) -> bool {
 }
 
 fn is_running_newest(view: &ClusterView, service: &ServiceView) -> bool {
-    let mut own = view.instances.values().filter(|instance| instance.service == service.name).peekable();
-    own.peek().is_some()
-        && own.all(|instance| {
-            instance.version == service.version
-                && (instance.finished.is_some() || instance.state == InstanceState::Running)
-        })
+    let own = view.instances.values().filter(|instance| instance.service == service.name);
+    let states = own.map(|it| {
+        (if it.finished.is_some() { InstanceState::Running } else { it.state }, it.version == service.version)
+    });
+    has_enough_running(states, service.replicas.wanted)
+}
+
+/// Takes each instance's state, and whether its version is the newest. A dead node's instance is listed but not wanted.
+fn has_enough_running(states: impl Iterator<Item = (InstanceState, bool)>, wanted: u32) -> bool {
+    let running = Vec::from_iter(states.filter(|(state, _)| *state == InstanceState::Running));
+    running.len() >= wanted as usize && running.iter().all(|(_, is_newest)| *is_newest)
 }
 
 fn is_on_all_addresses(port: &PortMapping) -> bool {
@@ -554,6 +559,15 @@ mod tests {
             "front routes https://shop.example to it"
         );
         assert_eq!(describe_route(&specs[0], None).unwrap(), "a front would route shop.example to it");
+    }
+
+    #[test]
+    fn an_instance_on_a_dead_node_is_not_awaited() {
+        let new = (InstanceState::Running, true);
+        let states = [new, new, (InstanceState::RunningUnconfirmed, false)];
+        assert!(has_enough_running(states.into_iter(), 2));
+        assert!(!has_enough_running(states.into_iter(), 3));
+        assert!(!has_enough_running([new, (InstanceState::Running, false)].into_iter(), 1));
     }
 
     #[test]
