@@ -28,6 +28,9 @@ const KEYS: [(&str, &str); 15] = [
     ("update", "update_config"),
 ];
 
+/// The beginnings of the paths at which the front's recipe had its scripts and files, up to release 0.12.
+const RECIPE_KEYS: [&str; 4] = ["spec.command", "spec.environment.XDG_", "before_start", "configs["];
+
 /// `web` for `shop-web`.
 pub fn shorten_member<'a>(project: &str, service: &'a str) -> &'a str {
     service.strip_prefix(project).and_then(|rest| rest.strip_prefix('-')).unwrap_or(service)
@@ -62,7 +65,7 @@ fn word_change(project: &str, change: &FieldChange) -> FieldChange {
 pub fn change_lines(changes: &[FieldChange]) -> Vec<String> {
     let mut lines = Vec::new();
     for of_service in changes.chunk_by(|one, other| one.service == other.service) {
-        let texts: Vec<String> = of_service.iter().map(describe_change).collect();
+        let texts = describe_service_changes(of_service);
         let name = &of_service[0].service;
         let line = format!("{name}: {}", texts.join(", "));
         if line.chars().count() <= MAX_LINE || texts.len() == 1 {
@@ -72,6 +75,18 @@ pub fn change_lines(changes: &[FieldChange]) -> Vec<String> {
         }
     }
     lines
+}
+
+/// Sums up the scripts and templates that a front of an earlier recipe loses when it is converted.
+fn describe_service_changes(changes: &[FieldChange]) -> Vec<String> {
+    let becomes_front = changes.iter().any(|change| change.path == "front.role" && change.old.is_empty());
+    let (dropped, shown): (Vec<&FieldChange>, Vec<&FieldChange>) = changes.iter().partition(|change| {
+        becomes_front && change.new.is_empty() && RECIPE_KEYS.iter().any(|key| change.path.starts_with(*key))
+    });
+    let summary = (!dropped.is_empty()).then(|| {
+        "the built-in front replaces the recipe's scripts and files, including any edits".to_owned()
+    });
+    shown.into_iter().map(describe_change).chain(summary).collect()
 }
 
 pub(crate) fn describe_change(change: &FieldChange) -> String {
@@ -127,6 +142,24 @@ pub fn summarize_release(project: &str, changes: &[FieldChange]) -> [String; 2] 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_conversion_of_a_front_does_not_print_its_scripts() {
+        let changes = [
+            ["front", "front.role", "", "every_node"],
+            ["front", "spec.command", "[sh, fetch.sh]", ""],
+            ["front", "configs[fetch.sh].template", "true", ""],
+            ["front", "address", "10.0.0.9", ""],
+        ]
+        .map(|fields| {
+            let [service, path, old, new] = fields.map(str::to_owned);
+            FieldChange { service, path, old, new, by_hand: false }
+        });
+        let text = change_lines(&changes).concat();
+        assert!(text.contains("built-in front") && text.contains("10.0.0.9"), "{text}");
+        assert!(!text.contains("fetch.sh"), "{text}");
+        assert!(change_lines(&changes[1..]).concat().contains("fetch.sh"));
+    }
 
     #[test]
     fn a_change_has_the_names_of_the_compose_file() {
