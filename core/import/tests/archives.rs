@@ -130,3 +130,14 @@ fn an_unset_variable_never_cuts_a_stored_value() {
     assert_eq!(Vec::from_iter(refusals.iter().map(|it| it.detail.field.as_str())), ["SECRET", "HASH"]);
     assert_has(&describe(&import(&files).notes), &["SECRET and 1 more"]);
 }
+
+#[test]
+fn an_archive_without_a_name_is_also_told_to_store_its_variables() {
+    let file = InputFile {
+        path: format!("{ARCHIVE_ROOT}/compose.yaml"),
+        text: "services: {a: {image: a}}".to_owned(),
+    };
+    let options = ImportOptions { is_archive: true, ..default_options() };
+    let refusals = crate::name_project(&[file], &options, &PackedFolder(ProjectFolder(&[]))).unwrap_err();
+    assert_has(&describe(&refusals), &["needs a name", "quorate services", "config put PROJECT.env"]);
+}
