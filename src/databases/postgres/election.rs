@@ -121,11 +121,9 @@ pub fn report_position(pg: &Postgres) -> anyhow::Result<HookAnswer> {
     }
     let mut session = pg.connect()?;
     await_start_check(pg, STEP_PATIENCE)?;
-    let was_following = matches!(pg.read_role()?, ServerRole::Replica { .. });
     detach(pg, &mut session)?;
-    if was_following {
-        check_recent_changes(pg);
-    }
+    // The role does not tell whether this is due: `follow`, or an earlier call, may have detached the member unchecked.
+    check_recent_changes(pg);
     pg.member.state.remove(REWOUND)?;
     let identity = session.identify()?;
     let position = pg.find_position(identity.timeline, identity.lsn)?;

@@ -8,6 +8,8 @@ mod commit_log;
 mod excuses;
 mod pages;
 mod survey;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -82,7 +84,7 @@ fn await_server(pg: &Postgres) -> anyhow::Result<()> {
     await_true(Duration::MAX, is_ready).map(drop)
 }
 
-/// For a replica that an election asks: looks at what has changed since the parent's last check.
+/// For a member that an election asks: looks at what has changed since the parent's last check.
 pub fn check_recent_changes(pg: &Postgres) {
     let check = || {
         let control = pg.read_control()?;
