@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::partition::postgres::PROGRAMS;
 
@@ -40,6 +40,7 @@ pub struct DatabaseConnection {
     requests: Box<dyn Write + Send>,
     answers: BufReader<Box<dyn Read + Send>>,
     psql: Option<Child>,
+    awaits_answer: bool,
 }
 
 impl DatabaseConnection {
@@ -53,7 +54,13 @@ impl DatabaseConnection {
                 stream.set_read_timeout(Some(timeout)).unwrap();
                 let requests = Box::new(stream.try_clone().unwrap());
                 (
-                    Self { dbms, requests, answers: BufReader::new(Box::new(stream)), psql: None },
+                    Self {
+                        dbms,
+                        requests,
+                        answers: BufReader::new(Box::new(stream)),
+                        psql: None,
+                        awaits_answer: false,
+                    },
                     format!("AUTH {password:?}"),
                 )
             }
@@ -77,6 +84,7 @@ impl DatabaseConnection {
             requests,
             answers: BufReader::new(Box::new(ours)),
             psql: Some(psql.unwrap()),
+            awaits_answer: false,
         }
     }
 
@@ -87,12 +95,14 @@ impl DatabaseConnection {
     }
 
     pub fn send(&mut self, request: &str) -> Option<()> {
+        self.awaits_answer = true;
         self.requests.write_all(format!("{request}\n").as_bytes()).ok()
     }
 
     fn read_line(&mut self) -> Option<String> {
         let mut line = String::new();
         self.answers.read_line(&mut line).ok()?;
+        self.awaits_answer = false;
         line.ends_with('\n').then(|| line.trim_end().to_owned())
     }
 
@@ -141,6 +151,13 @@ impl DatabaseConnection {
 impl Drop for DatabaseConnection {
     fn drop(&mut self) {
         if let Some(psql) = &mut self.psql {
+            // Over TLS, the server logs a killed client as a reset, so an idle psql may first say goodbye.
+            // Waiting for one that hangs would lengthen the outages that the tests measure.
+            let _ = self.requests.write_all(b"\\q\n");
+            let deadline = Instant::now() + Duration::from_millis(200);
+            while !self.awaits_answer && matches!(psql.try_wait(), Ok(None)) && Instant::now() < deadline {
+                std::thread::sleep(Duration::from_millis(2));
+            }
             let _ = psql.kill();
             let _ = psql.wait();
         }
