@@ -18,16 +18,15 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The engine's proxy hangs up well within this time if nothing listens in the container.
 const OPEN_FOR: Duration = Duration::from_secs(2);
-/// A health check may pass before the server listens.
-const MIN_PATIENCE: Millis = Millis(60_000);
 
 pub(super) struct FirstRequest {
     address: ProbeAddress,
     text: String,
     needs_answer: bool,
     pub(super) container_port: u16,
-    /// After this time, the instance is unhealthy.
-    pub(super) patience: Millis,
+    /// After this time, the instance is unhealthy. One that only has to listen has no such limit: it may be migrating its
+    /// data, which a restart would interrupt.
+    pub(super) patience: Option<Millis>,
 }
 
 impl FirstRequest {
@@ -47,7 +46,7 @@ impl FirstRequest {
             address: find_published_port(container, port),
             needs_answer,
             container_port: container.ports.iter().find(|it| it.host == port).map_or(port, |it| it.container),
-            patience: spec.health.check.as_ref().map_or(deadline, |it| it.max_start_time().max(MIN_PATIENCE)),
+            patience: needs_answer.then_some(deadline),
             text: format!("HEAD / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"),
         })
     }
@@ -93,7 +92,7 @@ mod tests {
         let spec = spec.resolve_ports(&[listener.local_addr().unwrap().port()]);
         assert!(FirstRequest::for_instance(&spec, true).is_none());
         let request = FirstRequest::for_instance(&spec, false).unwrap();
-        assert_eq!(request.container_port, 80);
+        assert_eq!((request.container_port, request.patience), (80, None));
         for is_listening in [false, true] {
             let proxy = async {
                 drop(listener.accept().await.unwrap());

@@ -465,7 +465,7 @@ impl InstancesShared {
             Some(AbortOnDropHandle::new(tokio::spawn(watch)))
         });
         let first_request = FirstRequest::for_instance(&start.spec, begun < self.created_at).map(|request| {
-            let (deadline, port) = (at + request.patience, request.container_port);
+            let (deadline, port) = (request.patience.map(|patience| at + patience), request.container_port);
             let task = tokio::spawn(self.clone().await_first_answer(run.clone(), request));
             AwaitedAnswer { deadline, port, _task: AbortOnDropHandle::new(task) }
         });

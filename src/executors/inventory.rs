@@ -93,7 +93,7 @@ pub(super) struct ObservedRun {
 
 pub(super) struct AwaitedAnswer {
     /// When the run becomes unhealthy.
-    pub(super) deadline: BootMs,
+    pub(super) deadline: Option<BootMs>,
     /// The port inside the container.
     pub(super) port: u16,
     pub(super) _task: AbortOnDropHandle<()>,
@@ -213,8 +213,9 @@ impl InstanceInventory {
             && let Some(AwaitedAnswer { deadline, port, .. }) = &observed.first_request
         {
             // The leader waits for the node's verdict on a container without a check.
-            instance.health = if now < *deadline { Health::Starting } else { Health::Unhealthy };
-            if now >= *deadline || instance.last_output().next().is_none() {
+            let is_overdue = deadline.is_some_and(|deadline| now >= deadline);
+            instance.health = if is_overdue { Health::Unhealthy } else { Health::Starting };
+            if is_overdue || instance.last_output().next().is_none() {
                 instance.detail = InstanceDetail::Message(format!(
                     "nothing answers on port {port} of the container, to which its host name is routed"
                 ));
