@@ -153,7 +153,7 @@ install_ufw() { apt_install ufw; }
 
 # It is only unpacked, because the package would turn the firewall on at the next boot.
 has_firewalld() { tests/parts/foreign.sh firewalld --built >/dev/null; }
-install_firewalld() { apt_install dbus polkitd iptables python3-firewall && tests/parts/foreign.sh firewalld; }
+install_firewalld() { apt_install dbus polkitd iptables python3-firewall python3-nftables && tests/parts/foreign.sh firewalld; }
 
 # The engine of Debian unstable, which is only unpacked. It uses the host's runc, because its own needs a newer C library.
 has_docker-new() { [ -x "$parts_folder/docker-new/usr/sbin/dockerd" ]; }

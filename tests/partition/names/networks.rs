@@ -36,7 +36,7 @@ fn names_and_a_database_work_behind_nat() {
     hosts.deploy_postgres();
     check_twenty_paths(&hosts, "ufw");
     for at in 0..3 {
-        hosts.await_output(at, &format!("{PSQL} -h db.quorate.internal -c '{COUNT_REPLICAS}'"), "2");
+        hosts.await_output(at, &format!("{PSQL} -h db.quorate.internal -c \"{COUNT_REPLICAS}\""), "2");
     }
     hosts.await_health();
 }
@@ -62,7 +62,7 @@ fn with_only_ipv6_ports_are_private_and_doctor_says_why_there_are_no_names() {
         "spec": {"image": IMAGE, "pull": "never", "command": ["httpd", "-f", "-h", "/www"], "ports": ["auto:80"]},
     })]);
     let primary = "host=fd61::1,fd61::2,fd61::3 target_session_attrs=read-write";
-    hosts.await_output(1, &format!("{PSQL} '{primary}' -c '{COUNT_REPLICAS}'"), "2");
+    hosts.await_output(1, &format!("{PSQL} '{primary}' -c \"{COUNT_REPLICAS}\""), "2");
     let port = hosts.shell(0, "docker port $(docker ps -q) 80 | sed 's/.*://'").unwrap();
     hosts.await_output(
         1,
