@@ -15,8 +15,8 @@ impl State {
                 Some(format!("{only} is the only node: nothing fails over until two more nodes join"))
             }
             [(one, _), (other, _)] => Some(format!(
-                "{one} and {other} cannot survive a loss: only one of two votes, and without it nothing fails \
-                 over; let a third node join, if only as a witness (`join --witness`)"
+                "{one} and {other} cannot survive a loss: failover needs three nodes; let a third node join, \
+                 even one that runs no services (`join --witness`)"
             )),
             [..] => None,
         }
