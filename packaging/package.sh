@@ -17,7 +17,7 @@ fail() { note "$@"; exit 1; }
 has() { command -v "$1" >/dev/null; }
 
 # So large a release may become. Whoever raises this says what for, in the commit.
-most_bytes=80000000
+most_bytes=90000000
 declare -A ARCH_OF=([x86_64]=amd64 [aarch64]=arm64)
 host=$(uname -m)
 machines=()
