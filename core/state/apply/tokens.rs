@@ -69,22 +69,16 @@ impl EntryApplier<'_> {
     ) -> CommandResult {
         let found = self.state.find_token(digest).map(|(name, token)| (name.clone(), token.clone()));
         let Some((name, token)) = found else {
-            return Err(refused(
-                "the join token was revoked",
-                "get another by `quorate join-token --nodes 1`",
-            ));
+            return Err(refused("the join token was revoked", "get another by `quorate join-token`"));
         };
         let TokenPurpose::Joining(left) = token.purpose else {
-            return Err(refused(
-                format!("token {name} is for calls"),
-                "get another by `quorate join-token --nodes 1`",
-            ));
+            return Err(refused(format!("token {name} is for calls"), "get another by `quorate join-token`"));
         };
         let has_joined = token.joined.contains(&admission.disk);
         if left == Some(0) && !has_joined {
             return Err(refused(
                 format!("join token {name} has served for all the nodes it was made for"),
-                "get another by `quorate join-token --nodes 1`",
+                "get another by `quorate join-token`",
             ));
         }
         let reply = self.admit_node(admission)?;
