@@ -266,7 +266,7 @@ fn a_rollout_of_work_that_ends_well_is_done() {
     world.obey();
     world.instance_on("n1", "job/0", ends(0, 0, 0));
     let step = world.step();
-    let finished = |command: &Command| matches!(command, Command::RecordRunEnd { verdict: RunVerdict::Finished, output, .. } if output.len() == 2);
+    let finished = |command: &Command| matches!(command, Command::RecordRunEnd { verdict: RunVerdict::Finished, output, .. } if output.len() == 3);
     assert!(step.iter().any(finished), "{step:?}");
     world.settle();
     assert_eq!(world.result(1), Some(&OperationResult::Done));
