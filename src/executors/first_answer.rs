@@ -10,7 +10,7 @@ use quorate_model::routes::HOST_LABEL;
 use quorate_model::spec::{ServiceSpec, Workload};
 use quorate_model::units::Millis;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::probe_address::{ProbeAddress, find_published_port};
 
@@ -27,6 +27,9 @@ pub(super) struct FirstRequest {
     /// After this time, the instance is unhealthy. One that only has to listen has no such limit: it may be migrating its
     /// data, which a restart would interrupt.
     pub(super) patience: Option<Millis>,
+    /// Such an instance is excused after this time instead, so that it cannot hold up a move or a drain for ever. The
+    /// front goes on reporting that it does not answer.
+    excused_after: Duration,
 }
 
 impl FirstRequest {
@@ -47,12 +50,17 @@ impl FirstRequest {
             needs_answer,
             container_port: container.ports.iter().find(|it| it.host == port).map_or(port, |it| it.container),
             patience: needs_answer.then_some(deadline),
+            excused_after: Duration::from_millis(deadline.0) * 2,
             text: format!("HEAD / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"),
         })
     }
 
     pub(super) async fn repeat_until_answered(&self) {
+        let began = Instant::now();
         while !timeout(TIMEOUT, self.is_ready()).await.unwrap_or(false) {
+            if !self.needs_answer && began.elapsed() >= self.excused_after {
+                return;
+            }
             sleep(INTERVAL).await;
         }
     }
@@ -101,6 +109,9 @@ mod tests {
             };
             assert_eq!(tokio::join!(request.is_ready(), proxy).0, is_listening);
         }
+        drop(listener);
+        let request = FirstRequest { excused_after: INTERVAL, ..request };
+        assert!(timeout(TIMEOUT, request.repeat_until_answered()).await.is_ok());
     }
 
     #[tokio::test]
