@@ -2,7 +2,7 @@
 
 use quorate_model::ids::SlotId;
 use quorate_model::level::FeatureLevel;
-use quorate_model::observation::{ExitKind, Health, InstancePhase, InstanceReport, RunEnd};
+use quorate_model::observation::{ExitKind, Health, InstanceNote, InstancePhase, InstanceReport, RunEnd};
 use quorate_model::spec::{OnFailure, RestartWhen, ServiceSpec, UpdatePolicy};
 use quorate_state::command::{Command, OperationStep};
 use quorate_state::plan_report::{Refusal, WaitCause};
@@ -162,6 +162,14 @@ pub(super) fn explain_dead_version(
             if let Some(why) = crate::primaries::explain_failed_member(ctx, &slot, claim) {
                 return Some(why);
             }
+            // Such an instance counts as healthy, so that it holds up no move. But it serves nobody.
+            if let Some(port) = find_closed_port(instance) {
+                let why = format!(
+                    "{slot} on {} accepts no connection on port {port}, to which its host name is routed",
+                    claim.node
+                );
+                return Some(why);
+            }
             if ctx.is_healthy(&slot, claim) {
                 // An instance that exits now and then would otherwise restart its `healthy_for` period forever.
                 let end = instance.last_exit.as_ref().filter(|end| !end.was_ended_by_host())?;
@@ -191,6 +199,13 @@ pub(super) fn explain_dead_version(
             let why = format!("{slot} {why} on {}", claim.node);
             (!moves).then(|| with_output(why, instance.last_output()))
         })
+    })
+}
+
+fn find_closed_port(instance: &InstanceReport) -> Option<u16> {
+    instance.notes.iter().find_map(|note| match note {
+        InstanceNote::ClosedPort(port) => Some(*port),
+        _ => None,
     })
 }
 

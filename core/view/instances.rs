@@ -309,6 +309,7 @@ fn explain_instance(
         InstanceNote::OldConfig(_) => format!("{slot} {}", write_note(note)),
         InstanceNote::ImageVolume(_)
         | InstanceNote::Front(_)
+        | InstanceNote::ClosedPort(_)
         | InstanceNote::Paused(_)
         | InstanceNote::AddressRemoved(_)
         | InstanceNote::AttachFailed { .. } => write_note(note).into_owned(),

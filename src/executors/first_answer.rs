@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::probe_address::{ProbeAddress, find_published_port};
 
 const INTERVAL: Duration = Duration::from_millis(200);
+const MAX_INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The engine's proxy hangs up well within this time if nothing listens in the container.
 const OPEN_FOR: Duration = Duration::from_secs(2);
@@ -22,14 +23,12 @@ const OPEN_FOR: Duration = Duration::from_secs(2);
 pub(super) struct FirstRequest {
     address: ProbeAddress,
     text: String,
-    needs_answer: bool,
+    /// If so, the instance is unhealthy once its patience is over. One that only has to listen gets a note instead, which
+    /// fails its release but restarts nothing: it may be migrating its data.
+    pub(super) needs_answer: bool,
     pub(super) container_port: u16,
-    /// After this time, the instance is unhealthy. One that only has to listen has no such limit: it may be migrating its
-    /// data, which a restart would interrupt.
-    pub(super) patience: Option<Millis>,
-    /// Such an instance is excused after this time instead, so that it cannot hold up a move or a drain for ever. The
-    /// front goes on reporting that it does not answer.
-    excused_after: Duration,
+    /// For how long the instance counts as starting.
+    pub(super) patience: Millis,
 }
 
 impl FirstRequest {
@@ -49,8 +48,7 @@ impl FirstRequest {
             address: find_published_port(container, port),
             needs_answer,
             container_port: container.ports.iter().find(|it| it.host == port).map_or(port, |it| it.container),
-            patience: needs_answer.then_some(deadline),
-            excused_after: Duration::from_millis(deadline.0) * 2,
+            patience: if needs_answer { deadline } else { Millis(deadline.0.saturating_mul(2)) },
             text: format!("HEAD / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"),
         })
     }
@@ -58,10 +56,8 @@ impl FirstRequest {
     pub(super) async fn repeat_until_answered(&self) {
         let began = Instant::now();
         while !timeout(TIMEOUT, self.is_ready()).await.unwrap_or(false) {
-            if !self.needs_answer && began.elapsed() >= self.excused_after {
-                return;
-            }
-            sleep(INTERVAL).await;
+            // The port may stay closed for as long as the instance runs.
+            sleep((began.elapsed() / 100).clamp(INTERVAL, MAX_INTERVAL)).await;
         }
     }
 
@@ -100,7 +96,7 @@ mod tests {
         let spec = spec.resolve_ports(&[listener.local_addr().unwrap().port()]);
         assert!(FirstRequest::for_instance(&spec, true).is_none());
         let request = FirstRequest::for_instance(&spec, false).unwrap();
-        assert_eq!((request.container_port, request.patience), (80, None));
+        assert_eq!((request.container_port, request.patience), (80, Millis(600_000)));
         for is_listening in [false, true] {
             let proxy = async {
                 drop(listener.accept().await.unwrap());
@@ -109,9 +105,6 @@ mod tests {
             };
             assert_eq!(tokio::join!(request.is_ready(), proxy).0, is_listening);
         }
-        drop(listener);
-        let request = FirstRequest { excused_after: INTERVAL, ..request };
-        assert!(timeout(TIMEOUT, request.repeat_until_answered()).await.is_ok());
     }
 
     #[tokio::test]

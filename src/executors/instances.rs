@@ -465,9 +465,9 @@ impl InstancesShared {
             Some(AbortOnDropHandle::new(tokio::spawn(watch)))
         });
         let first_request = FirstRequest::for_instance(&start.spec, begun < self.created_at).map(|request| {
-            let (deadline, port) = (request.patience.map(|patience| at + patience), request.container_port);
+            let FirstRequest { needs_answer, container_port: port, patience, .. } = request;
             let task = tokio::spawn(self.clone().await_first_answer(run.clone(), request));
-            AwaitedAnswer { deadline, port, _task: AbortOnDropHandle::new(task) }
+            AwaitedAnswer { deadline: at + patience, needs_answer, port, _task: AbortOnDropHandle::new(task) }
         });
         let check = start.spec.health.check.clone().map(|check| {
             // A run that is already this old was healthy under the previous node process, or it would have been

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use quorate_formats::report::read_note;
+use quorate_formats::report::{read_note, write_note};
 use quorate_formats::sentences::describe_uptime_wait;
 use quorate_formats::spec::RunDigest;
 use quorate_host::ports::{EngineRun, RunId};
@@ -92,11 +92,29 @@ pub(super) struct ObservedRun {
 }
 
 pub(super) struct AwaitedAnswer {
-    /// When the run becomes unhealthy.
-    pub(super) deadline: Option<BootMs>,
+    /// Until when the run counts as starting.
+    pub(super) deadline: BootMs,
+    /// True if the run is unhealthy after the deadline.
+    pub(super) needs_answer: bool,
     /// The port inside the container.
     pub(super) port: u16,
     pub(super) _task: AbortOnDropHandle<()>,
+}
+
+impl AwaitedAnswer {
+    fn apply(&self, instance: &mut InstanceReport, now: BootMs) {
+        let note = InstanceNote::ClosedPort(self.port);
+        let is_overdue = now >= self.deadline;
+        if is_overdue && !self.needs_answer {
+            instance.notes.push(note);
+            return;
+        }
+        // The leader waits for the node's verdict on a container without a check.
+        instance.health = if is_overdue { Health::Unhealthy } else { Health::Starting };
+        if is_overdue || instance.last_output().next().is_none() {
+            instance.detail = InstanceDetail::Message(write_note(&note).into_owned());
+        }
+    }
 }
 
 pub(super) struct HealthCheckTask {
@@ -210,16 +228,9 @@ impl InstanceInventory {
             }
         }
         if instance.health.is_good()
-            && let Some(AwaitedAnswer { deadline, port, .. }) = &observed.first_request
+            && let Some(awaited) = &observed.first_request
         {
-            // The leader waits for the node's verdict on a container without a check.
-            let is_overdue = deadline.is_some_and(|deadline| now >= deadline);
-            instance.health = if is_overdue { Health::Unhealthy } else { Health::Starting };
-            if is_overdue || instance.last_output().next().is_none() {
-                instance.detail = InstanceDetail::Message(format!(
-                    "nothing answers on port {port} of the container, to which its host name is routed"
-                ));
-            }
+            awaited.apply(instance, now);
         }
         if instance.health.is_good() && now.duration_since(observed.begun) < observed.min_uptime {
             instance.health = Health::Starting;
@@ -269,5 +280,21 @@ mod tests {
         assert!(instance.is_healthy(), "the guard knows nothing of checks");
         InstanceInventory::default().apply_probe_health(&mut instance, BootMs(10));
         assert!(!instance.is_healthy());
+    }
+
+    #[tokio::test]
+    async fn a_port_that_stays_closed_makes_a_run_unhealthy_only_if_it_has_to_answer() {
+        for (needs_answer, now, health, notes) in [
+            (false, 9, Health::Starting, vec![]),
+            (false, 10, Health::Unchecked, vec![InstanceNote::ClosedPort(80)]),
+            (true, 9, Health::Starting, vec![]),
+            (true, 10, Health::Unhealthy, vec![]),
+        ] {
+            let _task = AbortOnDropHandle::new(tokio::spawn(async {}));
+            let awaited = AwaitedAnswer { deadline: BootMs(10), needs_answer, port: 80, _task };
+            let mut instance = InstanceReport::new("web/0@1.5".parse().unwrap(), InstancePhase::Running);
+            awaited.apply(&mut instance, BootMs(now));
+            assert_eq!((instance.health, instance.notes), (health, notes));
+        }
     }
 }

@@ -134,6 +134,9 @@ pub fn write_note(note: &InstanceNote) -> Cow<'_, str> {
         InstanceNote::AttachFailed { ip, node, why } => format!("{ATTACH}{ip} to {node}: {why}"),
         InstanceNote::Paused(why) => format!("{PAUSED}{why}"),
         InstanceNote::Front(problem) => problem.to_string(),
+        InstanceNote::ClosedPort(port) => {
+            format!("nothing answers on port {port} of the container, to which its host name is routed")
+        }
         InstanceNote::OldConfig(what) => format!("{CONFIG}{what}"),
         InstanceNote::StateFolder(what) => format!("{STATE_FOLDER}{what}"),
     })

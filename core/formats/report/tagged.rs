@@ -68,6 +68,7 @@ enum NoteForm {
     StateFolder(String),
     Paused(String),
     Front(quorate_model::front::FrontProblem),
+    ClosedPort(u16),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -121,6 +121,7 @@ fn a_tagged_report_keeps_its_values_whatever_their_texts_say() {
     instance.notes = vec![
         InstanceNote::Unenforced("member of no cgroup".to_owned()),
         InstanceNote::AddressRemoved("fd00::5".parse().unwrap()),
+        InstanceNote::ClosedPort(8000),
     ];
     instance.member = Some(Box::new(MemberReport::pending("1.7".parse().unwrap(), MemberDuty::Position)));
     instance.files = serde_json::from_str(r#"{"sources":3,"version":2,"stage":"refused"}"#).unwrap();

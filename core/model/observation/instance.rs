@@ -80,6 +80,8 @@ pub enum InstanceNote {
     Paused(String),
     /// What an HTTPS front reports.
     Front(crate::front::FrontProblem),
+    /// The time for a start is over, and nothing listens on this port of the container, to which its host name is routed.
+    ClosedPort(u16),
 }
 
 impl InstanceReport {

@@ -6,7 +6,7 @@ use quorate_formats::spec::RunDigest;
 use quorate_model::group::GroupRules;
 use quorate_model::ids::Version;
 use quorate_model::level::FeatureLevel;
-use quorate_model::observation::{ExitReason, Health};
+use quorate_model::observation::{ExitReason, Health, InstanceNote};
 use quorate_model::spec::{OnFailure, SpecDefaults, parse_service, parse_services};
 use quorate_model::units::{CpuMillis, Millis, WallMs};
 use quorate_plan::plan_window_openings;
@@ -119,6 +119,16 @@ fn a_failed_canary_goes_back_to_the_last_good_version_and_touches_nothing_else()
         assert!(matches!(world.result(18), Some(OperationResult::RolledBack(why)) if why.contains("web/2")));
         assert_eq!(world.result(19), Some(&OperationResult::Done));
     }
+}
+
+#[test]
+fn a_version_whose_routed_port_stays_closed_fails_although_it_counts_as_healthy() {
+    let mut world = rolling_world(BY_HAND);
+    assert_eq!(releases(&world, "web"), [1, 1, 2]);
+    world.instance_on(&world.at("web/2"), "web/2", |it| it.notes = vec![InstanceNote::ClosedPort(8000)]);
+    world.settle();
+    assert!(matches!(world.result(1), Some(OperationResult::RolledBack(why)) if why.contains("8000")));
+    assert_eq!(releases(&world, "web"), [1, 1, 1]);
 }
 
 #[test]
