@@ -72,7 +72,7 @@ fn every_line_arrives_by_whatever_name_and_whoever_dies_meanwhile() {
     cluster.await_text("logs brief/0", "begun");
     let twice = await_some("it ran twice", || {
         let text = logs(&cluster, &["brief/0"]);
-        if text.matches("begun").count() >= 2 { Ok(text) } else { Err(text) }
+        if text.matches("last").count() >= 2 { Ok(text) } else { Err(text) }
     });
     assert!(twice.starts_with("begun\nlastbegun\nlast"), "{twice:?}");
     let objects = logs(&cluster, &["-o", "json", "brief/0"]);
