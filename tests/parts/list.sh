@@ -213,12 +213,12 @@ install_podman-rootless() {
 
 # The root file system of a Debian host whose init is systemd.
 has_systemd() { has_root && [ -e "$parts_folder/unit-root/.done" ] && [ -x "$parts_folder/unit-root/usr/sbin/nft" ]; }
-install_systemd() { apt_install debootstrap debian-archive-keyring && tests/parts/unit-root.sh; }
+install_systemd() { apt_install mmdebstrap debian-archive-keyring && tests/parts/unit-root.sh; }
 
 # Debian 13 and the images for the site in tests/hosts, with what its client and its certificate authority need.
 has_site() { has rsync && has_netns && has_caddy && has_tutorial && [ -c /dev/net/tun ] && [ -e "$parts_folder/site/.done" ]; }
 install_site() {
-  install_netns && install_caddy && install_tutorial && apt_install rsync debootstrap debian-archive-keyring && tests/parts/site-root.sh
+  install_netns && install_caddy && install_tutorial && apt_install rsync mmdebstrap debian-archive-keyring && tests/parts/site-root.sh
 }
 
 # What the site needs for docs/guides, and the programs of their reader.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds what the site in tests/hosts is made of, once, and prints its folder. It needs root, debootstrap and Debian's archive.
+# Builds what the site in tests/hosts is made of, once, and prints its folder. It needs root, mmdebstrap and Debian's archive.
 #   host/    Debian 13 with the packages that the guides install
 #   images/  the files of three container images, because the site reaches no registry
 set -euo pipefail
@@ -20,11 +20,10 @@ install_in() { # ROOT PACKAGE..
 
 # shellcheck disable=SC2016 # apt-get expands these.
 archive=$(apt-get indextargets --format '$(CODENAME) $(REPO_URI)' | awk '$1 !~ /-/ && !seen++ {print $2}')
-debootstrap --variant=minbase trixie "$host" "$archive" >&2
+mmdebstrap --quiet --variant=minbase --skip=cleanup/apt/lists --dpkgopt=force-unsafe-io trixie "$host" "$archive" >&2
 printf '#!/bin/sh\nexit 101\n' >"$host/usr/sbin/policy-rc.d"
 chmod +x "$host/usr/sbin/policy-rc.d"
 cp /etc/hosts /etc/resolv.conf "$host/etc/"
-echo force-unsafe-io >"$host/etc/dpkg/dpkg.cfg.d/unsafe-io"
 cp -a "$host" "$apps"
 
 install_in "$host" systemd systemd-sysv dbus procps iproute2 iputils-ping nftables sudo curl jq less ca-certificates \

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A small Debian with systemd as its init, for tests that need a host of their own with units: prints its folder.
-# Made once in a cache; root, debootstrap and Debian's archive are needed.
+# Made once in a cache; root, mmdebstrap and Debian's archive are needed.
 set -euo pipefail
 folder="${QUORATE_PARTS:-/var/tmp/quorate-test-parts}/unit-root"
 is_built() { [ -e "$folder/.done" ] && [ -x "$folder/usr/sbin/nft" ]; }
@@ -13,8 +13,8 @@ rm -rf "$folder"
 # The archive that this machine's apt is set up with.
 # shellcheck disable=SC2016 # apt-get expands these.
 archive=$(apt-get indextargets --format '$(CODENAME) $(REPO_URI)' | awk '$1 == "bookworm" {print $2; exit}')
-debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,procps,nftables bookworm "$folder" "$archive" >&2
-rm -rf "$folder"/var/cache/apt/archives/*.deb "$folder"/var/lib/apt/lists/*
+mmdebstrap --quiet --variant=minbase --hook-dir=/usr/share/mmdebstrap/hooks/merged-usr \
+  --include=systemd,systemd-sysv,dbus,procps,nftables bookworm "$folder" "$archive" >&2
 : >"$folder/etc/machine-id"
 # What no test needs, and what waits for devices that a namespace has not.
 for unit in systemd-timesyncd.service systemd-udevd.service systemd-udev-trigger.service getty.target \
