@@ -1,5 +1,6 @@
-//! Runs hundreds of seeded worlds against the real decision code. No invariant may break, and the rare cases must
-//! actually occur. A failure names the seed that reproduces it: `quorate sim --kind cluster --seed N`.
+//! Runs a hundred seeded worlds against the real decision code; `tests/long.sh seeds` draws thousands. No invariant may
+//! break, and the rare cases must actually occur. A failure names the seed that reproduces it:
+//! `quorate sim --kind cluster --seed N`.
 
 use std::ops::Range;
 
@@ -108,26 +109,6 @@ fn seeds_50_to_99_break_no_invariant() {
     assert!(counts.contains_key(&CoverageEvent::MachinesMoved));
     assert!(counts.contains_key(&CoverageEvent::OlderNodesRefused));
     assert!(counts.contains_key(&CoverageEvent::EndedByAttestation));
-}
-
-#[test]
-fn seeds_100_to_149_break_no_invariant() {
-    clean(100..150);
-}
-
-#[test]
-fn seeds_150_to_199_break_no_invariant() {
-    clean(150..200);
-}
-
-#[test]
-fn seeds_200_to_249_break_no_invariant() {
-    clean(200..250);
-}
-
-#[test]
-fn seeds_250_to_299_break_no_invariant() {
-    clean(250..300);
 }
 
 #[test]

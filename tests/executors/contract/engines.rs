@@ -366,6 +366,8 @@ fn podman_in(at: &Path, account: Option<&Account>) -> Child {
         .args(["system", "service", "--time=0", &format!("unix://{}", path("podman.sock"))])
         .env("HOME", path("home"))
         .env("XDG_RUNTIME_DIR", path("run"))
+        // To answer `info`, Podman searches dpkg's database for each of its helpers, which takes longer than most tests.
+        .env("DPKG_ADMINDIR", path("home"))
         .env("CONTAINERS_CONF", path("containers.conf"))
         .env("CONTAINERS_STORAGE_CONF", path("storage.conf"))
         .env("CONTAINERS_REGISTRIES_CONF", path("registries.conf"))
