@@ -2,7 +2,8 @@
 # The one test command. It names and installs the tools that its steps need, runs the tests in lanes, and prints their times.
 #
 #   tests/all.sh            the format check and the lanes `pure` and `functional`
-#   tests/all.sh full       every step; .ci/run does the same after installing every part
+#   tests/all.sh ci         every step but `heavy`; .ci/run does the same after installing every part
+#   tests/all.sh full       every step
 #   tests/all.sh STEP..     only these steps
 #
 #   format       rustfmt
@@ -12,10 +13,8 @@
 #   functional   real nodes and engines, in tests that wait for a condition; several run at a time
 #   deadline     tests whose names begin with `timed_`: they have a time limit, so each runs alone
 #   guests       tests that start an emulated machine; each runs alone
-#   compat       tests that run the programs of earlier releases, which `full` builds from the history
-#   heavy        the functional tests that need the most processor time
-#
-# QUORATE_HEAVY_UNTIL=MINUTES leaves the lane `heavy` out, and says so, if the steps before it have taken longer than that.
+#   compat       tests that run the program of the last release, which `ci` and `full` build from the history
+#   heavy        the tests that need the most processor time, and those with the programs of 0.5 and 0.8
 #
 # Some tests need a part of the host, such as Docker or PostgreSQL: see tests/parts/list.sh. If a part is missing, its
 # tests are skipped and the part is named. QUORATE_REQUIRE=docker,postgres installs those parts and fails without them.
@@ -30,6 +29,7 @@ source tests/parts/list.sh
 
 case "$*" in
   '') steps=(format pure functional) ;;
+  ci) steps=(format lints pure sim functional deadline guests compat) ;;
   full) steps=(format lints pure sim functional deadline guests compat heavy) ;;
   *) steps=("$@") ;;
 esac
@@ -177,9 +177,12 @@ in_memory() { # COMMAND..
 timed tools install_tools
 if is_required libvirt || has_libvirt; then cargo_flags+=(--features libvirt); fi
 # The earlier releases come later, because they reuse the compiled dependencies.
-mapfile -t host_parts < <(printf '%s\n' "${!TESTS_OF[@]}" | grep -vx released)
+mapfile -t host_parts < <(printf '%s\n' "${!TESTS_OF[@]}" | grep -vxE 'released|old-releases')
 early=()
-for part in "${required[@]}"; do [ "$part" = released ] || early+=("$part"); done
+for part in "${required[@]}"; do [[ $part =~ ^(released|old-releases)$ ]] || early+=("$part"); done
+releases=()
+if is_required released || [[ $* =~ ^(ci|full)$ ]]; then releases+=(released); fi
+if is_required old-releases || [ "$*" = full ]; then releases+=(old-releases); fi
 install_parts "${early[@]}" &
 installing=$!
 skipped=()
@@ -195,31 +198,39 @@ timed parts check_parts "${host_parts[@]}"
 
 guests='test(/^(machines::|cgroup2::|partition::engines::(machine|moves)::|updates::an_updated_node|watchdog::a_host_whose)/)'
 deadline="test(/(^|::)timed_/) and not $guests"
-heavy='test(/^(hosts::(tutorial::thirteen|site::laptop::|sickness::|shutdowns::)|cluster::(rest::drawn_requests|imports::a_compose_file|monitoring::a_collector|notifications::each_incident)|partition::primaries::(administration::|backups::|damage::postgres)|cockpit::(tour|tape)::|demo::scenarios::the_drill)/)'
+# With these, a run on two processors would take well over an hour. The lane `guests` keeps a machine's life and its deadline.
+heavy_names=(
+  'cluster::(agents::the_bench|artifacts::a_package_reaches|growth::history_and|imports::a_compose_file|monitoring::a_collector)'
+  'cluster::(notifications::each_incident|packages::an_upgrade|rest::drawn_requests|room::root_copies|standby_disks::full::)'
+  'cockpit::(tour|tape)::' 'contract::rootless::' 'demo::scenarios::the_drill' 'formats::drawn_'
+  'hosts::(tutorial::thirteen|site::laptop::|sickness::|shutdowns::|state_disk::)'
+  'machines::(consoles::|disks::|a_machine_stands|a_node_or_daemon|an_emulator|ends_are|what_libvirt)'
+  'partition::(cells::|engines::(machine|moves)::|primaries::(administration::|backups::|damage::postgres))'
+)
+heavy="(test(/^($(IFS='|' && echo "${heavy_names[*]}"))/) and not ($deadline) or test(/${TESTS_OF[old-releases]}/))"
 real='binary(=system) or binary(=executors) or binary(=raft)'
 compat="test(/${TESTS_OF[released]}/)"
-untimed="($real) and not ($deadline) and not $guests and not $compat"
 if wants pure; then timed pure run_lane pure "not ($real or package(quorate-sim))"; fi
 # The lanes functional, deadline and guests wait for much of their time. That is enough for the steps without time limits.
-if ! has_released && { is_required released || [ "$*" = full ]; }; then
-  start_when_idle releases bash -c 'source tests/parts/list.sh; install_released || true'
+if [ ${#releases[@]} != 0 ]; then
+  # shellcheck disable=SC2016 # The inner shell expands this.
+  start_when_idle releases bash -c 'source tests/parts/list.sh; for part; do "install_$part" || true; done' - "${releases[@]}"
 fi
 if wants functional; then
   if wants lints; then start_when_idle lints tests/lints.sh "${cargo_flags[@]}"; fi
   if wants sim; then start_when_idle sim "${nextest[@]}" --profile sim -E 'package(quorate-sim)'; fi
-  timed functional in_memory run_lane functional "$untimed and not $heavy"
+  timed functional in_memory run_lane functional "($real) and not (($deadline) or $guests or $compat or $heavy)"
 fi
 if wants deadline; then timed deadline run_lane deadline "($real) and $deadline"; fi
-if wants guests; then timed guests run_lane guests "($real) and $guests"; fi
+if wants guests; then timed guests run_lane guests "($real) and $guests and not $heavy"; fi
+if [ -v 'idle_steps[releases]' ]; then timed releases finish_idle_step releases; fi
+if wants compat || wants heavy || is_required released; then check_parts released; fi
+if wants compat && has_released; then timed compat in_memory run_lane functional "($real) and $compat and not $heavy"; fi
 for step in "${!idle_steps[@]}"; do timed "$step" finish_idle_step "$step"; done
-if wants compat || is_required released; then check_parts released; fi
-if wants compat && has_released; then timed compat in_memory run_lane functional "($real) and $compat"; fi
 if wants heavy; then
-  if [ -n "${QUORATE_HEAVY_UNTIL:-}" ] && ((SECONDS > QUORATE_HEAVY_UNTIL * 60)); then
-    report+=("heavy        NOT RUN: the other steps took over $QUORATE_HEAVY_UNTIL minutes; run tests/all.sh heavy")
-  else
-    timed heavy in_memory run_lane functional "$untimed and $heavy"
-  fi
+  check_parts old-releases
+  timed heavy in_memory run_lane functional "($real) and $heavy and not $guests"
+  timed heavy-guests run_lane guests "($real) and $heavy and $guests"
 fi
 
 printf '\n== times\n%-12s %6s %6s\n' step clock cpu
@@ -227,5 +238,6 @@ printf '%s\n' "${report[@]}"
 printf '%-12s %s %s\n' total "$(minutes "$SECONDS")" "$(minutes $(($(busy_seconds) - busy_at_start)))"
 [ ${#skipped[@]} = 0 ] || echo "skipped: the tests that need ${skipped[*]}"
 [ "$*" != '' ] || echo "not run: lints, sim, deadline, guests, compat and heavy; \`tests/all.sh full\` runs them too"
+[ "$*" != ci ] || echo "not run: heavy; \`tests/all.sh full\` runs it too"
 if wants_nodes; then echo "not run: the tests that are marked as long; \`tests/long.sh\` lists and runs them"; fi
 [ ${#failed[@]} = 0 ] || fail "failed: ${failed[*]}"

@@ -96,8 +96,7 @@ run_tests() { # [PROGRAM/]BEGINNING [ordinary]: runs the ignored tests, or the o
   fi
   [ ${#names[@]} != 0 ] || fail "no test begins with $1"
   for part in "${!TESTS_OF[@]}"; do
-    # The part `released` is three builds, and a form needs one at most.
-    [[ -n ${TESTS_OF[$part]} && $part != released ]] || continue
+    [ -n "${TESTS_OF[$part]}" ] || continue
     if grep -qE "${TESTS_OF[$part]}" <(printf '%s\n' "${names[@]}"); then need_part "$part"; fi
   done
   # Two clusters at a time would disturb each other's timing.
@@ -184,7 +183,6 @@ run_form() { # ARGUMENT..
     "site front") export QUORATE_ROWS="$*" ;;
     stack-edits) QUORATE_CASES=$((size * 100)) run_tests cluster::stack_edits:: ordinary ;;
     old-stacks) find_release keepers ;;
-    upgrades) find_release last ;;
     elections | requests) [ -n "${QUORATE_TESTS:-}" ] || build system >/dev/null ;; # Only a whole build makes the examples.
     compose | crontabs) [ -z "$size" ] || export QUORATE_PERCENT=90 QUORATE_FAILOVER_PERCENT=75 ;;
     soak) export QUORATE_SERVICES=${2:-50} ;;

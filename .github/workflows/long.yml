@@ -25,8 +25,7 @@ jobs:
           # The earlier releases are built from the history.
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      # This installs every part and runs `tests/all.sh full`. The limit is the job's own, so no lane is left out.
-      - run: QUORATE_HEAVY_UNTIL=240 .ci/run
+      - run: .ci/run full
 
   forms:
     runs-on: [self-hosted, linux, x64]

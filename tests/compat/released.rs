@@ -40,7 +40,7 @@ fn find_program(release: &str) -> PathBuf {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parts/released.sh");
     let output = Command::new(script).args(["--built", release]).output().unwrap();
     let path = PathBuf::from(String::from_utf8(output.stdout).unwrap().trim());
-    require("released", output.status.success());
+    require(if release == "last" { "released" } else { "old-releases" }, output.status.success());
     path
 }
 

@@ -39,7 +39,8 @@ declare -A TESTS_OF=(
   [laptop]='^hosts::site::laptop::'
   [cgroup2]='^(cgroup2::|watchdog::a_host_whose)'
   [libvirt]='^(machines::|partition::engines::(machine|moves)::)'
-  [released]='^compat::(assets::|mixed::|rollouts::|upgrade::|every_key::old_|callers::the_(released|oldest)_command_line)|^partition::primaries::conversion::'
+  [released]='^compat::(mixed::|rollouts::|upgrade::|every_key::old_|callers::the_released_command_line)'
+  [old-releases]='^compat::(assets::|upgrade::a_snapshot_of_release_0_5|every_key::old_|callers::the_oldest_)|^partition::primaries::conversion::'
   [python]='^compat::callers::a_program_of_the_released_api'
   [runtimes]='^cluster::(artifacts::java_node|tls_clients::curl_python_node)'
   [testers]='^cluster::rest::drawn_requests'
@@ -240,9 +241,13 @@ install_libvirt() {
     cpio pkg-config && tests/parts/machine-parts.sh
 }
 
-# The programs of the last release, of 0.8 and of 0.5, built from this repository's history.
-has_released() { for release in last middle oldest; do tests/parts/released.sh --built "$release" >/dev/null || return 1; done; }
-install_released() { for release in last middle oldest; do tests/parts/released.sh "$release" || return 1; done; }
+# The program of the last release, built from this repository's history.
+has_released() { tests/parts/released.sh --built last >/dev/null; }
+install_released() { tests/parts/released.sh last; }
+
+# The programs of 0.8 and 0.5.
+has_old-releases() { tests/parts/released.sh --built middle >/dev/null && tests/parts/released.sh --built oldest >/dev/null; }
+install_old-releases() { tests/parts/released.sh middle && tests/parts/released.sh oldest; }
 
 # A Python client generated from the API of release 0.5.
 has_python() { [ -x "$(tests/parts/python.sh --built)" ]; }
