@@ -129,23 +129,38 @@ check_parts() { # PART..
   done
 }
 
-# Also lists the test programs. The lanes run from that list, so they never wait for Cargo's lock, which the lints may hold.
+# The lanes of real nodes need only these programs and the examples. The others are compiled while those lanes wait.
+real_tests=(--test system --test executors --test raft)
 compile() {
-  cargo test --profile lanes "${cargo_flags[@]}" --no-run --quiet &&
-    cargo nextest list --cargo-profile lanes "${cargo_flags[@]}" --cargo-quiet --list-type binaries-only --message-format json >"$work/programs.json" &&
-    cargo metadata "${locked[@]}" --format-version 1 --all-features --filter-platform host-tuple >"$work/metadata.json"
+  cargo metadata "${locked[@]}" --format-version 1 --all-features --filter-platform host-tuple >"$work/metadata.json" || return 1
+  wants_nodes || { list_all_programs; return; }
+  cargo build --profile lanes "${cargo_flags[@]}" --quiet --bins --examples "${real_tests[@]}" &&
+    tests/list-programs.sh "$work/real.json" "${cargo_flags[@]}" "${real_tests[@]}"
 }
+list_all_programs() { tests/list-programs.sh "$work/all.json" "${cargo_flags[@]}"; }
 
-nextest=(cargo nextest run --binaries-metadata "$work/programs.json" --cargo-metadata "$work/metadata.json" --no-tests="$empty_lane")
-run_lane() { "${nextest[@]}" --profile "$1" -E "($2) and $runnable"; } # LANE FILTER
+nextest=(cargo nextest run --cargo-metadata "$work/metadata.json" --no-tests="$empty_lane")
+real='binary(=system) or binary(=executors) or binary(=raft)'
+run_lane() { "${nextest[@]}" --binaries-metadata "$work/real.json" --profile "$1" -E "($real) and ($2) and $runnable"; } # LANE FILTER
+run_pure() {
+  list_all_programs &&
+    "${nextest[@]}" --binaries-metadata "$work/all.json" --profile pure -E "not ($real or package(quorate-sim)) and $runnable"
+}
+run_sim() { list_all_programs && "${nextest[@]}" --binaries-metadata "$work/all.json" --profile sim -E 'package(quorate-sim)'; }
+# The tests come first, because the lints keep Cargo's lock for minutes.
+run_lints() { { ! wants_tests || list_all_programs; } && tests/lints.sh "${cargo_flags[@]}"; }
 
 # Starts a step so that it uses only processor time that no test wants. Linux divides the time between sessions first, so
-# the step needs a session of its own with the lowest weight.
-start_when_idle() { # STEP COMMAND..
+# the step needs a session of its own with the lowest weight. Only a new shell can have that, so it gets the definitions in a file.
+start_when_idle() { # STEP FUNCTION [ARGUMENT..]
   local step=$1
   shift
-  setsid chrt --idle 0 bash -c '{ echo 19 >/proc/self/autogroup; } 2>/dev/null; exec "$@"' "$step" "$@" \
-    </dev/null >"$work/$step.log" 2>&1 &
+  {
+    declare -p work steps cargo_flags nextest
+    declare -f wants wants_nodes wants_tests list_all_programs run_sim run_lints install_parts
+    echo 'set -uo pipefail; source tests/parts/list.sh; { echo 19 >/proc/self/autogroup; } 2>/dev/null; "$@"'
+  } >"$work/$step.sh"
+  setsid chrt --idle 0 bash "$work/$step.sh" "$@" </dev/null >"$work/$step.log" 2>&1 &
   idle_steps[$step]=$!
 }
 
@@ -192,8 +207,6 @@ if wants format; then timed format cargo fmt --all --check; fi
 if wants_tests; then timed compile compile; fi
 wait "$installing"
 [[ " ${failed[*]} " != *" compile "* ]] || fail "the tests do not compile"
-if wants sim && ! wants functional; then timed sim run_lane sim 'package(quorate-sim)'; fi
-if wants lints && ! wants functional; then timed lints tests/lints.sh "${cargo_flags[@]}"; fi
 timed parts check_parts "${host_parts[@]}"
 
 guests='test(/^(machines::|cgroup2::|partition::engines::(machine|moves)::|updates::an_updated_node|watchdog::a_host_whose)/)'
@@ -208,29 +221,29 @@ heavy_names=(
   'partition::(cells::|engines::(machine|moves)::|primaries::(administration::|backups::|damage::postgres))'
 )
 heavy="(test(/^($(IFS='|' && echo "${heavy_names[*]}"))/) and not ($deadline) or test(/${TESTS_OF[old-releases]}/))"
-real='binary(=system) or binary(=executors) or binary(=raft)'
 compat="test(/${TESTS_OF[released]}/)"
-if wants pure; then timed pure run_lane pure "not ($real or package(quorate-sim))"; fi
-# The lanes functional, deadline and guests wait for much of their time. That is enough for the steps without time limits.
-if [ ${#releases[@]} != 0 ]; then
-  # shellcheck disable=SC2016 # The inner shell expands this.
-  start_when_idle releases bash -c 'source tests/parts/list.sh; for part; do "install_$part" || true; done' - "${releases[@]}"
+# The lanes of real nodes wait for much of their time. That is enough for the steps without time limits.
+[ ${#releases[@]} = 0 ] || start_when_idle releases install_parts "${releases[@]}"
+if wants_nodes; then
+  if wants pure; then start_when_idle pure-build list_all_programs; fi
+  if wants lints; then start_when_idle lints run_lints; fi
+  if wants sim; then start_when_idle sim run_sim; fi
+else
+  if wants lints; then timed lints run_lints; fi
+  if wants sim; then timed sim run_sim; fi
 fi
-if wants functional; then
-  if wants lints; then start_when_idle lints tests/lints.sh "${cargo_flags[@]}"; fi
-  if wants sim; then start_when_idle sim "${nextest[@]}" --profile sim -E 'package(quorate-sim)'; fi
-  timed functional in_memory run_lane functional "($real) and not (($deadline) or $guests or $compat or $heavy)"
-fi
-if wants deadline; then timed deadline run_lane deadline "($real) and $deadline"; fi
-if wants guests; then timed guests run_lane guests "($real) and $guests and not $heavy"; fi
+if wants functional; then timed functional in_memory run_lane functional "not (($deadline) or $guests or $compat or $heavy)"; fi
+if wants deadline; then timed deadline run_lane deadline "$deadline"; fi
+if wants guests; then timed guests run_lane guests "$guests and not $heavy"; fi
+if wants pure; then timed pure run_pure; fi
 if [ -v 'idle_steps[releases]' ]; then timed releases finish_idle_step releases; fi
 if wants compat || wants heavy || is_required released; then check_parts released; fi
-if wants compat && has_released; then timed compat in_memory run_lane functional "($real) and $compat and not $heavy"; fi
+if wants compat && has_released; then timed compat in_memory run_lane functional "$compat and not $heavy"; fi
 for step in "${!idle_steps[@]}"; do timed "$step" finish_idle_step "$step"; done
 if wants heavy; then
   check_parts old-releases
-  timed heavy in_memory run_lane functional "($real) and $heavy and not $guests"
-  timed heavy-guests run_lane guests "($real) and $heavy and $guests"
+  timed heavy in_memory run_lane functional "$heavy and not $guests"
+  timed heavy-guests run_lane guests "$heavy and $guests"
 fi
 
 printf '\n== times\n%-12s %6s %6s\n' step clock cpu
