@@ -43,11 +43,12 @@ fn find_way_back<'a>(ctx: &PlanContext<'_>, service: &'a ServiceRecord) -> Optio
     progress.previous.filter(|_| choice == OnFailure::RollBack).map(|version| &**service.spec_of(version))
 }
 
-/// True if the claim's instance is not healthy, for another reason than its first start being in progress.
+/// True if the claim's instance serves nobody, for another reason than its first start being in progress.
 pub(super) fn is_failing(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> bool {
     ctx.reported_instance(slot, claim).is_some_and(|instance| {
-        !instance.is_healthy()
-            && (instance.restarts > 0 || instance.health == Health::Unhealthy || !instance.phase.may_run())
+        let is_first_start =
+            instance.restarts == 0 && instance.health != Health::Unhealthy && instance.phase.may_run();
+        !(instance.is_healthy() || is_first_start) || find_closed_port(instance).is_some()
     })
 }
 
@@ -163,7 +164,7 @@ pub(super) fn explain_dead_version(
                 return Some(why);
             }
             // Such an instance counts as healthy, so that it holds up no move. But it serves nobody.
-            if let Some(port) = find_closed_port(instance) {
+            if let Some(port) = find_closed_port(instance).filter(|_| !is_inherited(ctx, service, claim)) {
                 let why = format!(
                     "{slot} on {} accepts no connection on port {port}, to which its host name is routed",
                     claim.node

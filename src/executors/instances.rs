@@ -2,7 +2,7 @@
 //! guard holds the deadline. This module lists what runs, probes its health, and delegates starts and stops.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -467,7 +467,8 @@ impl InstancesShared {
         let first_request = FirstRequest::for_instance(&start.spec, begun < self.created_at).map(|request| {
             let FirstRequest { needs_answer, container_port: port, patience, .. } = request;
             let task = tokio::spawn(self.clone().await_first_answer(run.clone(), request));
-            AwaitedAnswer { deadline: at + patience, needs_answer, port, _task: AbortOnDropHandle::new(task) }
+            let _task = AbortOnDropHandle::new(task);
+            AwaitedAnswer { deadline: at + patience, needs_answer, checked_at: OnceLock::new(), port, _task }
         });
         let check = start.spec.health.check.clone().map(|check| {
             // A run that is already this old was healthy under the previous node process, or it would have been

@@ -2,6 +2,7 @@
 //! report per slot. Does no IO.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::OnceLock;
 
 use quorate_formats::report::{read_note, write_note};
 use quorate_formats::sentences::describe_uptime_wait;
@@ -27,6 +28,8 @@ use crate::last_output::LastOutputs;
 
 /// After this long without a report from the guard, the phase of an instance that may be running becomes unknown.
 const STALE_AFTER: Millis = Millis(4_000);
+/// A slow container may pass its check before the next request has found its port open.
+const GRACE_AFTER_CHECK: Millis = Millis(60_000);
 
 /// The last reports.
 #[derive(Default)]
@@ -96,6 +99,8 @@ pub(super) struct AwaitedAnswer {
     pub(super) deadline: BootMs,
     /// True if the run is unhealthy after the deadline.
     pub(super) needs_answer: bool,
+    /// When the run was first healthy by its other checks.
+    pub(super) checked_at: OnceLock<BootMs>,
     /// The port inside the container.
     pub(super) port: u16,
     pub(super) _task: AbortOnDropHandle<()>,
@@ -104,7 +109,8 @@ pub(super) struct AwaitedAnswer {
 impl AwaitedAnswer {
     fn apply(&self, instance: &mut InstanceReport, now: BootMs) {
         let note = InstanceNote::ClosedPort(self.port);
-        let is_overdue = now >= self.deadline;
+        let checked_at = *self.checked_at.get_or_init(|| now);
+        let is_overdue = now >= self.deadline && (self.needs_answer || now >= checked_at + GRACE_AFTER_CHECK);
         if is_overdue && !self.needs_answer {
             instance.notes.push(note);
             return;
@@ -284,16 +290,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_that_stays_closed_makes_a_run_unhealthy_only_if_it_has_to_answer() {
-        for (needs_answer, now, health, notes) in [
-            (false, 9, Health::Starting, vec![]),
-            (false, 10, Health::Unchecked, vec![InstanceNote::ClosedPort(80)]),
-            (true, 9, Health::Starting, vec![]),
-            (true, 10, Health::Unhealthy, vec![]),
+        let at = |minute: u64| BootMs(minute * 60_000);
+        for (needs_answer, checked, now, health, notes) in [
+            (false, 0, 9, Health::Starting, vec![]),
+            (false, 0, 10, Health::Unchecked, vec![InstanceNote::ClosedPort(80)]),
+            (false, 12, 12, Health::Starting, vec![]),
+            (false, 12, 13, Health::Unchecked, vec![InstanceNote::ClosedPort(80)]),
+            (true, 0, 9, Health::Starting, vec![]),
+            (true, 10, 10, Health::Unhealthy, vec![]),
         ] {
             let _task = AbortOnDropHandle::new(tokio::spawn(async {}));
-            let awaited = AwaitedAnswer { deadline: BootMs(10), needs_answer, port: 80, _task };
+            let checked_at = OnceLock::from(at(checked));
+            let awaited = AwaitedAnswer { deadline: at(10), needs_answer, checked_at, port: 80, _task };
             let mut instance = InstanceReport::new("web/0@1.5".parse().unwrap(), InstancePhase::Running);
-            awaited.apply(&mut instance, BootMs(now));
+            awaited.apply(&mut instance, at(now));
             assert_eq!((instance.health, instance.notes), (health, notes));
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_model::ids::Version;
 use quorate_model::image::WantedImage;
 use quorate_model::level::FeatureLevel;
-use quorate_model::observation::{Health, SupplyReport, SupplyStage, Unavailable};
+use quorate_model::observation::{Health, InstanceNote, SupplyReport, SupplyStage, Unavailable};
 use quorate_model::spec::{ExecutorKind, OnFailure, SpecDefaults, parse_services};
 use quorate_state::command::{Command, ReleaseOrder};
 use quorate_state::plan_report::ChoiceAction;
@@ -332,17 +332,21 @@ fn a_release_stops_nothing_that_a_cordon_keeps_from_starting_again() {
 
 #[test]
 fn the_same_file_gives_the_failing_instance_of_a_held_release_a_new_attempt() {
-    let mut world = with_release("db:1 worker:1");
-    world.ask(release("db:2 worker:1"));
-    while !running(&world).contains("db:2") {
-        assert!(!world.step().is_empty());
-        world.obey();
+    for (health, notes) in
+        [(Health::Unhealthy, vec![]), (Health::Healthy, vec![InstanceNote::ClosedPort(80)])]
+    {
+        let mut world = with_release("db:1 worker:1");
+        world.ask(release("db:2 worker:1"));
+        while !running(&world).contains("db:2") {
+            assert!(!world.step().is_empty());
+            world.obey();
+        }
+        world.instance_on(&world.at("db/0"), "db/0", |it| (it.health, it.notes) = (health, notes.clone()));
+        world.settle();
+        assert_eq!(fate(&world), (2, ReleaseFate::Held));
+        world.log.clear();
+        carry_out(&mut world, release("db:2 worker:1"));
+        assert_eq!(take_changes(&mut world), "-db/0 +db/0");
+        assert_eq!(fate(&world), (3, ReleaseFate::Done));
     }
-    world.instance_on(&world.at("db/0"), "db/0", |instance| instance.health = Health::Unhealthy);
-    world.settle();
-    assert_eq!(fate(&world), (2, ReleaseFate::Held));
-    world.log.clear();
-    carry_out(&mut world, release("db:2 worker:1"));
-    assert_eq!(take_changes(&mut world), "-db/0 +db/0");
-    assert_eq!(fate(&world), (3, ReleaseFate::Done));
 }
