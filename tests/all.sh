@@ -2,7 +2,7 @@
 # The one test command. It names and installs the tools that its steps need, runs the tests in lanes, and prints their times.
 #
 #   tests/all.sh            the format check and the lanes `pure` and `functional`
-#   tests/all.sh ci         every step but `heavy`; .ci/run does the same after installing every part
+#   tests/all.sh ci         every step but `heavy`; .ci/run does the same after installing the parts
 #   tests/all.sh full       every step
 #   tests/all.sh STEP..     only these steps
 #
@@ -13,7 +13,7 @@
 #   functional   real nodes and engines, in tests that wait for a condition; several run at a time
 #   deadline     tests whose names begin with `timed_`: they have a time limit, so each runs alone
 #   guests       tests that start an emulated machine; each runs alone
-#   compat       tests that run the program of the last release, which `ci` and `full` build from the history
+#   compat       tests that run the program of the last release, which is built from the history
 #   heavy        the tests that need the most processor time, and those with the programs of 0.5 and 0.8
 #
 # Some tests need a part of the host, such as Docker or PostgreSQL: see tests/parts/list.sh. If a part is missing, its
@@ -196,8 +196,8 @@ mapfile -t host_parts < <(printf '%s\n' "${!TESTS_OF[@]}" | grep -vxE 'released|
 early=()
 for part in "${required[@]}"; do [[ $part =~ ^(released|old-releases)$ ]] || early+=("$part"); done
 releases=()
-if is_required released || [[ $* =~ ^(ci|full)$ ]]; then releases+=(released); fi
-if is_required old-releases || [ "$*" = full ]; then releases+=(old-releases); fi
+if is_required released || wants compat || wants heavy; then releases+=(released); fi
+if is_required old-releases || wants heavy; then releases+=(old-releases); fi
 install_parts "${early[@]}" &
 installing=$!
 skipped=()
@@ -237,11 +237,10 @@ if wants deadline; then timed deadline run_lane deadline "$deadline"; fi
 if wants guests; then timed guests run_lane guests "$guests and not $heavy"; fi
 if wants pure; then timed pure run_pure; fi
 if [ -v 'idle_steps[releases]' ]; then timed releases finish_idle_step releases; fi
-if wants compat || wants heavy || is_required released; then check_parts released; fi
+check_parts "${releases[@]}"
 if wants compat && has_released; then timed compat in_memory run_lane functional "$compat and not $heavy"; fi
 for step in "${!idle_steps[@]}"; do timed "$step" finish_idle_step "$step"; done
 if wants heavy; then
-  check_parts old-releases
   timed heavy in_memory run_lane functional "$heavy and not $guests"
   timed heavy-guests run_lane guests "$heavy and $guests"
 fi

@@ -8,5 +8,5 @@ shift
 exec 9>"$list.lock"
 flock 9
 [ ! -e "$list" ] || exit 0
-cargo nextest list --cargo-profile lanes "$@" --cargo-quiet --list-type binaries-only --message-format json >"$list.part"
+cargo nextest list --cargo-profile lanes "$@" --cargo-quiet --list-type binaries-only --message-format json >"$list.part" 9>&-
 mv "$list.part" "$list"

@@ -18,7 +18,7 @@ env:
   RUSTUP_TOOLCHAIN: "1.95"
 
 jobs:
-  # The tests that need root or Debian 12's packages are skipped here, and named. .ci/run has them all.
+  # The tests that need root or Debian 12's packages are skipped here, and named. `.ci/run full` has them all.
   tests:
     if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
