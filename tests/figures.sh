@@ -21,37 +21,37 @@ PATH=$parts_folder/nomad/bin:$PATH
 
 names=()
 declare -A group_of part_of command_of
-# Each row has a group, a name, the part that it needs, and a command. The group `extra` is for when there is an hour to spare.
+# Each row has a group, a name, the part that it needs, and a command. The group `page` has the figures that the page lists.
 while read -r group name part command; do
   names+=("$name")
   group_of[$name]=$group part_of[$name]=${part#-} command_of[$name]=$command
 done <<'TABLE'
-bench  kv              etcd         quorate bench kv --time 1s --rounds 5 --peer etcd
-bench  kv-calls        etcd         quorate bench kv --time 1s --rounds 5 --peer etcd --mix put --call-by-call
-bench  failover        -            quorate bench failover
-bench  start           bench-image  quorate bench start --executor docker --image quorate-bench
-bench  deploy          nomad        quorate bench deploy --rounds 3 --peer nomad
-bench  lists           -            quorate bench lists
-bench  move            trees        quorate bench move --small-files 20000 --rounds 1
-bench  jobs            -            quorate bench jobs --due 2000 --time 20s --kills 3
-bench  catalogue       -            quorate bench catalogue
-bench  scale           -            quorate bench scale --nodes 1000
-bench  placement       -            quorate bench cluster --instances 500 --time 0s
-bench  cluster         -            quorate bench cluster
-bench  cell            -            quorate bench cell --time 20s
-bench  gossip          serf         quorate bench gossip --rounds 3 --time 10s --peer serf
-bench  cockpit         -            quorate bench cockpit --time 10s
-bench  history         -            quorate bench history
-bench  idle            etcd         quorate bench idle --time 20s --peer etcd
-bench  idle-instances  -            quorate bench idle --time 20s --instances 100
-long   downtime        -            tests/long.sh site table 1,2,3,5,7
-long   patroni         -            tests/long.sh patroni 3
-long   keepalived      -            tests/long.sh keepalived 3
-long   reboot          -            tests/long.sh reboot 3
-long   names           -            tests/long.sh name-cost
-long   paced-mariadb   -            tests/long.sh paced-mariadb
-long   release         -            tests/long.sh site laptop speed
-long   idle-host       -            tests/long.sh site front idle
+page   kv              etcd         quorate bench kv --time 1s --rounds 5 --peer etcd
+page   kv-calls        etcd         quorate bench kv --time 1s --rounds 5 --peer etcd --mix put --call-by-call
+page   failover        -            quorate bench failover
+page   start           bench-image  quorate bench start --executor docker --image quorate-bench
+page   deploy          nomad        quorate bench deploy --rounds 3 --peer nomad
+page   lists           -            quorate bench lists
+page   move            trees        quorate bench move --small-files 20000 --rounds 1
+page   jobs            -            quorate bench jobs --due 2000 --time 20s --kills 3
+page   catalogue       -            quorate bench catalogue
+page   scale           -            quorate bench scale --nodes 1000
+page   cell            -            quorate bench cell --time 20s
+page   gossip          serf         quorate bench gossip --rounds 3 --time 10s --peer serf
+page   cockpit         -            quorate bench cockpit --time 10s
+page   history         -            quorate bench history
+page   idle            etcd         quorate bench idle --time 20s --peer etcd
+page   patroni         -            tests/long.sh patroni 3
+extra  placement       -            quorate bench cluster --instances 500 --time 0s
+extra  cluster         -            quorate bench cluster
+extra  idle-instances  -            quorate bench idle --time 20s --instances 100
+extra  downtime        -            tests/long.sh site table 1,2,3,5,7
+extra  keepalived      -            tests/long.sh keepalived 3
+extra  reboot          -            tests/long.sh reboot 3
+extra  names           -            tests/long.sh name-cost
+extra  paced-mariadb   -            tests/long.sh paced-mariadb
+extra  release         -            tests/long.sh site laptop speed
+extra  idle-host       -            tests/long.sh site front idle
 extra  kv-plain        -            quorate bench kv --time 1s --rounds 5 --peer plain --mix put
 extra  kv-tls          -            quorate bench kv --time 1s --rounds 5 --peer plain --mix put --tls-clients
 extra  move-large      trees        quorate bench move --small-files 200000 --rounds 1
