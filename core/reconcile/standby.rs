@@ -187,7 +187,9 @@ impl<'a> StandbyRules<'a> {
 
     /// True unless newer data on a live node are known to continue the copy.
     fn is_worth_keeping(self, slot: &SlotId, held: &StandbyRecord, is_assigned: bool) -> bool {
-        let is_forgotten = !is_assigned && held.epoch != self.state.cluster.epoch;
+        // A recovery may have lost the count of the copies, and with it the only proof that their source has not gone
+        // back to a snapshot. Operators tend to revert hosts and recover the cluster on the same day.
+        let is_forgotten = held.epoch != self.state.cluster.epoch;
         // The service was deleted, or this is an agent whose part says nothing about the slot any more.
         let Some(data) = self.state.data.get(slot) else { return true };
         let newest = data.home.as_ref().map(|home| home.generation);

@@ -117,6 +117,11 @@ fn a_failover_to_a_missing_copy_ends_when_the_newest_data_return() {
 }
 
 #[test]
+fn a_standby_copy_outlives_a_revert_that_a_restore_of_the_cluster_has_hidden() {
+    run_without_violation([4_014_942_572]);
+}
+
+#[test]
 fn an_old_version_gives_up_its_address_on_a_dead_link() {
     run_without_violation([264_501_291]);
 }

@@ -10,6 +10,9 @@
 //! - A crash or a power cut leaves the disk with the recorded number or a higher one, so neither looks like a revert.
 //! - A disk from before any standby's copy has a lower number, whether or not that standby can be asked.
 //! - A host that resumes with its memory has an old State too. `apply` refuses the copy that it wants to count.
+//!
+//! A recovery of the cluster may lower the count here. So a standby never updates a copy from before a recovery, but puts
+//! it aside.
 
 use std::collections::BTreeMap;
 

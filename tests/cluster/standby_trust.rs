@@ -127,6 +127,31 @@ fn reverted_data_wait_for_a_choice_and_never_replace_the_newer_copy() {
 }
 
 #[test]
+fn a_revert_that_a_restore_of_the_cluster_hides_leaves_the_newer_copy_aside() {
+    let mut cluster = form_with_db("60s");
+    write_orders(&cluster, N2, "Sunday");
+    let saved = cluster.dir.path().join("saved").display().to_string();
+    cluster.done(0, &["snapshot", "save", &saved]);
+    let snapshot = take_snapshot_between(&cluster, N2, "Monday", "Tuesday");
+    for at in [N3, N2, 0] {
+        cluster.kill(at);
+    }
+    copy_files(snapshot.path(), &instance_dir(&cluster, N2));
+    let config = cluster.file(0).display().to_string();
+    let reason = ["--confirm", "demo", "--reason", "the logs are lost"];
+    cluster.json(0, &[&["snapshot", "restore", &saved, "--config", &config][..], &reason].concat()).unwrap();
+    cluster.start(0, &[]);
+    cluster.ready(0);
+    for at in [N2, N3] {
+        cluster.follow(at, "quorate join --rejoin", &cluster.new_token(0));
+        cluster.start(at, &[]);
+        cluster.ready(at);
+    }
+    await_copy(&cluster, "standby", "Monday");
+    await_copy(&cluster, "older", "Tuesday");
+}
+
+#[test]
 fn a_suspect_copy_is_compared_in_full_and_only_an_operator_starts_on_one() {
     let mut cluster = form_with_db("8s");
     let miss_write = |cluster: &mut Cluster, file: &str| {
