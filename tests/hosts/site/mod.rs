@@ -104,11 +104,12 @@ impl Site {
 
     /// Like [`Self::start`], with a step of its own before the hosts form a cluster.
     fn start_after(size: Size, prepare: fn(&Self)) -> Self {
-        let began = Instant::now();
         let (disks, extras) = match size {
             Size::Small => (folder(), &[][..]),
             Size::Whole => (PathBuf::from(ON_DISK), &["blog"][..]),
         };
+        run(Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/parts/site-root.sh")).args(extras));
+        let began = Instant::now();
         let (fleet, authority, provider) = rent_hosts(&disks, CERTIFICATE_LIFETIME);
         let shared = fleet.shared("");
         let mut site = Self { bystanders: vec![provider], _authority: authority, fleet, size };
