@@ -10,9 +10,9 @@ cargo clippy --profile lanes "$@" --all-targets --quiet -- -D warnings
 if has_shellcheck; then
   find . -name target -prune -o -name '*.sh' -exec shellcheck --external-sources .ci/run packaging/{postinst,prerm,postrm} {} +
 fi
-if has_testers; then
-  "$(tests/parts/foreign.sh testers --built)/ruff" check --quiet --no-cache --select E,F,B --line-length 130 configs packaging sdk tests
-  "$(tests/parts/foreign.sh mypy --built)/mypy" --strict --cache-dir /dev/null sdk/python/{quorate,qcluster}
+if has_linters; then
+  "$(tests/parts/foreign.sh linters --built)/ruff" check --quiet --no-cache --select E,F,B --line-length 130 configs packaging sdk tests
+  "$(tests/parts/foreign.sh linters --built)/mypy" --strict --cache-dir /dev/null sdk/python/{quorate,qcluster}
 fi
 # Without cargo-deny, tests/tidy checks the licences and sources.
 if has_deny; then

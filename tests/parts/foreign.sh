@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Programs of other makers that the API is tried with: prints the folder that has them. Made once a machine.
 #
-#   foreign.sh testers      schemathesis, grpcio and ruff, from PyPI
-#   foreign.sh mypy         mypy, from PyPI
+#   foreign.sh testers      schemathesis and grpcio, from PyPI
+#   foreign.sh linters      ruff and mypy, from PyPI
 #   foreign.sh formats      python-dotenv and cronsim, from PyPI
 #   foreign.sh imports      Compose from conda-forge, Debian's cron, which is only unpacked, and libraries from PyPI
 #   foreign.sh prometheus   prometheus and promtool, from Debian's package, which is only unpacked
@@ -22,11 +22,11 @@ if [ ! -e "$folder/.done" ]; then
   case "$1" in
     testers)
       python3 -m venv --clear "$folder"
-      "$folder/bin/pip" install --quiet --disable-pip-version-check schemathesis==4.32.5 grpcio-reflection ruff
+      "$folder/bin/pip" install --quiet --disable-pip-version-check schemathesis==4.32.5 grpcio-reflection
       ;;
-    mypy)
+    linters)
       python3 -m venv --clear "$folder"
-      "$folder/bin/pip" install --quiet --disable-pip-version-check mypy==2.5.0
+      "$folder/bin/pip" install --quiet --disable-pip-version-check --no-compile mypy==2.5.0 ruff
       ;;
     formats)
       python3 -m venv --clear "$folder"

@@ -77,8 +77,9 @@ declare -A TESTS_OF=(
   [arm64]=''
   # cargo-deny, for the step `lints`.
   [deny]=''
-  # For the step `lints` too.
+  # These two are for the step `lints` too.
   [shellcheck]=''
+  [linters]=''
 )
 
 has() { local program; for program; do command -v "$program" >/dev/null || return 1; done; }
@@ -256,11 +257,11 @@ install_python() { { python3 -c 'import ensurepip' 2>/dev/null || apt_install py
 # Other makers' programs: see foreign.sh.
 # An environment that root has made may lead to a Python that other accounts cannot run.
 has_environment() { local bin && bin=$(tests/parts/foreign.sh "$1" --built) && [ -x "$bin/python" ]; } # PART
-has_testers() { has_environment testers && has_environment mypy; }
-install_testers() {
-  { python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv; } &&
-    tests/parts/foreign.sh testers && tests/parts/foreign.sh mypy
-}
+install_environment() { { python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv; } && tests/parts/foreign.sh "$1"; }
+has_testers() { has_environment testers; }
+install_testers() { install_environment testers; }
+has_linters() { has_environment linters; }
+install_linters() { install_environment linters; }
 has_formats() { has bsdtar xz zstd pzstd && has_environment formats; }
 install_formats() { apt_install libarchive-tools xz-utils zstd python3-venv && tests/parts/foreign.sh formats; }
 has_imports() { has_root && tests/parts/foreign.sh imports --built >/dev/null; }
