@@ -70,10 +70,14 @@ fn check_whole(folder: &Path) -> Result<(), String> {
     if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
 }
 
+fn open_store(cluster: &Cluster) -> StandbyStore {
+    StandbyStore::new(&DataLayout::new(cluster.data(STANDBY)), "db/0".parse().unwrap())
+}
+
 /// Waits for a standby copy that was requested after this time, and checks it. Returns its time and its round.
 #[track_caller]
 fn check_next_copy(cluster: &Cluster, after: BootMs) -> (BootMs, u64) {
-    let store = StandbyStore::new(&DataLayout::new(cluster.data(STANDBY)), "db/0".parse().unwrap());
+    let store = open_store(cluster);
     let find = || {
         store
             .find_copy()
@@ -102,7 +106,10 @@ fn every_copy_of_sqlite_and_of_a_mapped_file_is_whole_and_a_drain_starts_from_it
             let victim = [HOME, STANDBY][number / 10 % 2];
             std::thread::sleep(Duration::from_millis(number as u64 * 7 % 250));
             cluster.kill(victim);
-            assert!(check_next_copy(&cluster, BootMs(0)) >= last);
+            // A standby that is killed while it applies a journal finishes that only when it starts again.
+            if victim == HOME || !open_store(&cluster).find_copy().unwrap().is_pending {
+                assert!(check_next_copy(&cluster, BootMs(0)) >= last);
+            }
             cluster.start(victim, &[]);
         }
         let next = check_next_copy(&cluster, last.0);
@@ -120,7 +127,7 @@ fn every_copy_of_sqlite_and_of_a_mapped_file_is_whole_and_a_drain_starts_from_it
         checked.err().filter(|why| why.contains("Error: torn")).ok_or_else(|| "it is whole".to_owned())
     });
 
-    let store = StandbyStore::new(&DataLayout::new(cluster.data(STANDBY)), "db/0".parse().unwrap());
+    let store = open_store(&cluster);
     // While the file is open, no other one can get the number of its inode.
     let copied = await_some("the archive is found in the copy", || {
         let folder = store.find_copy().ok_or("there is no copy")?.to_found_folder().report.path;
