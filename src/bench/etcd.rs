@@ -4,7 +4,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use quorate_host::system::free_ports;
+use quorate_host::free_ports::free_ports;
 use quorate_proto::etcd as proto;
 use quorate_proto::etcd::kv_client::KvClient;
 use tonic::transport::{Channel, Endpoint};

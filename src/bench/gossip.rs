@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
+use quorate_host::free_ports::free_ports;
 use quorate_host::progress::print_progress;
 use quorate_host::subprocess::find_program;
 use quorate_host::system;
@@ -125,7 +126,7 @@ impl Drop for MemberProcesses {
 impl MemberProcesses {
     fn prepare(system: GossipSystem, count: usize) -> anyhow::Result<Self> {
         let dir = std::env::temp_dir().join(format!("quorate-bench-gossip-{}", std::process::id()));
-        let ports = system::free_ports(2 * count)?;
+        let ports = free_ports(2 * count)?;
         let (line_sender, lines) = channel();
         create_private_folder(&dir)?;
         Ok(Self { system, dir, ports, children: BTreeMap::new(), line_sender, lines })

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::Context;
-use quorate_host::system::free_ports;
+use quorate_host::free_ports::free_ports;
 use serde::Deserialize;
 
 use crate::relay::{NodeRoutes, Relay, RelayNode};

@@ -21,6 +21,7 @@ pub mod file_modes;
 pub mod file_owners;
 pub mod folder_cursor;
 pub mod folder_proof;
+pub mod free_ports;
 pub mod hardware_id;
 pub mod host_tls;
 pub mod http_request;

@@ -2,8 +2,7 @@
 
 use std::ffi::{CStr, CString};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
-use std::os::fd::OwnedFd;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -14,9 +13,7 @@ use std::sync::OnceLock;
 
 use quorate_model::ids::BootId;
 use quorate_model::units::{BootMs, CpuMillis, Millis, WallMs};
-use rand::RngExt;
 use rustix::fs::Mode;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -320,35 +317,6 @@ pub fn disk_of(path: &Path) -> Option<String> {
     // Limits are set on whole disks.
     let disk = if device.join("partition").exists() { device.parent()?.to_path_buf() } else { device };
     Some(std::fs::read_to_string(disk.join("dev")).ok()?.trim().to_owned())
-}
-
-/// Finds ports that are currently free. They are below the kernel's ephemeral range, so that no outgoing connection
-/// takes one while its node is down.
-pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
-    let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
-    let first = range.split_ascii_whitespace().next().and_then(|text| text.parse::<u16>().ok());
-    let high = first.filter(|first| *first > 12_000).unwrap_or(32_768);
-    // Bind without SO_REUSEADDR, so that a port with a lingering connection does not count as free.
-    let take = |port| -> io::Result<OwnedFd> {
-        let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
-        bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))?;
-        // Nodes probe their links by datagrams to the same port.
-        std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
-        Ok(socket)
-    };
-    let mut found: Vec<(u16, OwnedFd)> = Vec::new();
-    for _ in 0..count * 50 {
-        if found.len() == count {
-            break;
-        }
-        let port = rand::rng().random_range(high - 10_000..high);
-        found.extend(take(port).map(|socket| (port, socket)));
-    }
-    if found.len() < count {
-        let text = format!("only {} of {count} free ports were found on loopback", found.len());
-        return Err(io::Error::other(text));
-    }
-    Ok(found.into_iter().map(|(port, _)| port).collect())
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,6 +13,7 @@ use anyhow::{Context, bail};
 use quorate_host::bounded_read::read_small_text;
 use quorate_host::closed_folders::make_data_dir;
 use quorate_host::file_modes::open_private;
+use quorate_host::free_ports::free_ports;
 use quorate_host::local_discovery::{NodeLockFile, is_node_dir};
 use quorate_host::system;
 use quorate_model::ids::NodeId;
@@ -196,7 +197,7 @@ fn choose_ports(host: IpAddr) -> anyhow::Result<[u16; 3]> {
     if usual.iter().all(|port| TcpListener::bind((host, *port)).is_ok()) {
         return Ok(usual);
     }
-    let found = system::free_ports(3)?;
+    let found = free_ports(3)?;
     found.try_into().map_err(|_| anyhow::anyhow!("three free ports were not found"))
 }
 

@@ -42,7 +42,7 @@ mod tests {
     async fn they_pass_until_their_direction_is_cut() {
         let far = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let near = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let port = quorate_host::system::free_ports(1).unwrap()[0];
+        let port = quorate_host::free_ports::free_ports(1).unwrap()[0];
         let at: SocketAddr = ([127, 0, 0, 1], port).into();
         let (cut, fault) = watch::channel(InjectedFault::default());
         tokio::spawn(forward_datagrams(at, far.local_addr().unwrap(), fault));

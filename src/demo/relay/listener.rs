@@ -140,7 +140,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_gate_is_open_silent_or_shut_and_may_change_at_any_time() {
-        let mut gate = RelayListener::new(quorate_host::system::free_ports(1).unwrap()[0]).unwrap();
+        let mut gate = RelayListener::new(quorate_host::free_ports::free_ports(1).unwrap()[0]).unwrap();
         let address = gate.address;
         let knock = || TcpStream::connect(address);
         let refused = async || knock().await.unwrap_err().kind() == io::ErrorKind::ConnectionRefused;
@@ -176,7 +176,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_shut_port_is_nobody_elses() {
-        let mut gate = RelayListener::new(quorate_host::system::free_ports(1).unwrap()[0]).unwrap();
+        let mut gate = RelayListener::new(quorate_host::free_ports::free_ports(1).unwrap()[0]).unwrap();
         let address = gate.address;
         assert!(std::net::TcpListener::bind(address).is_err());
         gate.set_mode(ListenerMode::Open).unwrap();

@@ -253,7 +253,7 @@ mod tests {
     async fn each_way_between_two_nodes_has_a_road_of_its_own_that_can_be_cut() {
         let one = echo().await;
         let two = echo().await;
-        let ports = system::free_ports(Relay::port_count(2, 2)).unwrap();
+        let ports = quorate_host::free_ports::free_ports(Relay::port_count(2, 2)).unwrap();
         let relay = Relay::open(&[stop("n1", &one), stop("n2", &two)], &["a", "b"], &ports).unwrap();
         let post = relay.node_routes("n1");
         let there = relay.node_routes("n2").addresses;
