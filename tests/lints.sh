@@ -18,4 +18,4 @@ fi
 if has_deny; then
   cargo deny --all-features --offline check --hide-inclusion-graph licenses bans sources
 fi
-cargo test --profile lanes "$@" --doc --quiet
+RUSTDOC=$PWD/tests/rustdoc.sh cargo test --profile lanes "$@" --doc --quiet
