@@ -157,6 +157,6 @@ fn an_old_stack_returns_after_it_was_deleted_and_after_its_cluster_was_lost() {
     fs::rename(hidden, repository).unwrap();
     new.await_text("why shop", "x-quorate: {was: files}");
     new.write_text("compose.yaml", &renamed.replace("uploads: {}", "uploads: {x-quorate: {was: files}}"));
-    new.expect_text("deploy -f compose.yaml", "shop-web");
+    new.expect_text("deploy -f compose.yaml", "deploying release 2 of shop");
     await_rows(&locate(&new, "shop"), [2; 4]);
 }
