@@ -122,6 +122,16 @@ fn a_standby_copy_outlives_a_revert_that_a_restore_of_the_cluster_has_hidden() {
 }
 
 #[test]
+fn a_keeper_that_stops_right_after_its_inventory_keeps_a_claim() {
+    run_without_violation([978_424_918]);
+}
+
+#[test]
+fn a_release_restarts_a_failing_instance_of_the_release_before_it() {
+    run_without_violation([978_424_848]);
+}
+
+#[test]
 fn an_old_version_gives_up_its_address_on_a_dead_link() {
     run_without_violation([264_501_291]);
 }

@@ -292,7 +292,7 @@ impl InvariantCheckers {
         } else {
             let ended = self.evidence.check_commit(*revision, events, hosts, &excused);
             self.name_breach("no_claim_ends_while_its_instance_runs", ended)?;
-            let outlasted = volume_writers::check_commit(events, hosts, &excused);
+            let outlasted = volume_writers::check_commit(events, state.as_deref(), hosts, &excused);
             self.name_breach("a_keeper_outlasts_its_writers", outlasted)?;
         }
         if let Some(state) = state {

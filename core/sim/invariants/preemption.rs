@@ -72,6 +72,12 @@ pub(super) fn check_preemptions(
         if state.is_wanted_spare(slot) && claim.version < service.version {
             continue;
         }
+        // Not a preemption: a release starts afresh what it has inherited in a bad state from the release before it.
+        let change = state.find_member_change(&slot.service);
+        let is_inherited = change.is_some_and(|(_, candidate, _)| claim.since < candidate.since);
+        if is_inherited && instance.is_some_and(|it| !it.is_healthy()) {
+            continue;
+        }
         // Not a preemption: an address holder reserves nothing, and follows the instances of its service.
         if service.spec.origin.address_of.is_some() {
             continue;

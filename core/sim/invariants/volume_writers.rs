@@ -3,18 +3,28 @@
 
 use std::sync::Arc;
 
+use quorate_state::State;
 use quorate_state::event::{Event, EventRecord};
 
 use crate::ground_truth::CheckResult;
 use crate::host::SimHost;
 
-pub(super) fn check_commit(events: &[Arc<EventRecord>], hosts: &[SimHost], excused: &[usize]) -> CheckResult {
+pub(super) fn check_commit(
+    events: &[Arc<EventRecord>],
+    state: Option<&State>,
+    hosts: &[SimHost],
+    excused: &[usize],
+) -> CheckResult {
     for record in events {
         let Event::ClaimEnded { slot, node, token, .. } = &record.event else { continue };
         let judged = hosts.iter().filter(|host| host.name == *node && !excused.contains(&host.index));
         let mut processes = judged.flat_map(|host| &host.processes);
-        // After a recovery, an inventory replaces the restored claim by the later one under which the keeper runs.
-        if processes.clone().any(|process| process.slot == *slot && process.token > *token) {
+        // After a recovery, an inventory replaces the restored claim by the later one under which the keeper was
+        // reported. The keeper may have stopped since, but that claim remains, and its end is checked in turn.
+        let mut claims = state.into_iter().flat_map(|state| state.claims_on_node(node));
+        if claims.any(|(claimed, claim)| claimed == slot && claim.token > *token)
+            || processes.clone().any(|process| process.slot == *slot && process.token > *token)
+        {
             continue;
         }
         if let Some(writer) = processes.find(|process| process.spec.writes_to_volumes_of(&slot.service)) {
