@@ -7,7 +7,7 @@ use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_model::spec::ServiceSpec;
 use quorate_state::command::{Command, DataChange};
-use quorate_state::plan_report::{DataWait, Plan, Subject, WaitCause, WaitReason};
+use quorate_state::plan_report::{DataWait, Plan, Subject, UnreachableData, WaitCause, WaitReason};
 use quorate_state::{SlotData, State};
 
 use crate::host::SimHost;
@@ -123,8 +123,15 @@ fn decide_on_slot(
         _ => None,
     });
     if let Some(choice) = &data.choice {
-        let (node, generation) = choice.copy.as_ref()?;
-        let is_stuck = !exists(node, *generation) || matches!(wait, Some(DataWait::ChosenCopyRefused { .. }));
+        let is_stuck = match &choice.copy {
+            Some((node, generation)) => {
+                !exists(node, *generation) || matches!(wait, Some(DataWait::ChosenCopyRefused { .. }))
+            }
+            // The operator has chosen a backup that does not exist.
+            None => {
+                matches!(wait, Some(DataWait::Unreachable { home: UnreachableData::NotPrepared { .. }, .. }))
+            }
+        };
         return change(DataChange::KeepCurrent).filter(|_| is_stuck);
     }
     let is_leaving = |node: &NodeId| state.nodes.get(node).is_some_and(|record| record.leaving);

@@ -38,7 +38,7 @@ pub(super) fn rejoin_hosts(hosts: &mut [SimHost], ctx: &mut SimContext) {
         }
         if ctx.healed && has_rebooted_beside_clone(host, &newest) {
             let to = ctx.random.draw_index(ctx.hosts_by_name.len());
-            attest_rebooted_host(host, ctx, &newest, to);
+            attest_rebooted_host(host, ctx, &newest, host.index, to);
         }
         if host.disk.raft_id.is_none() {
             request_admission(host, ctx);

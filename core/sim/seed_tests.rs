@@ -132,6 +132,16 @@ fn a_release_restarts_a_failing_instance_of_the_release_before_it() {
 }
 
 #[test]
+fn an_instance_starts_once_the_choice_of_a_missing_backup_is_withdrawn() {
+    run_without_violation([939_090_238]);
+}
+
+#[test]
+fn a_host_that_has_rebooted_beside_its_clone_returns_by_the_advice_of_the_alert() {
+    run_without_violation([939_090_330]);
+}
+
+#[test]
 fn an_old_version_gives_up_its_address_on_a_dead_link() {
     run_without_violation([264_501_291]);
 }

@@ -29,9 +29,9 @@ pub(super) fn carry_out(world: &mut SimWorld, act: &Act, random: &mut SimRandom)
         && let Some(state) = newest_state(&world.hosts, &world.ctx).cloned()
         && has_rebooted_beside_clone(&world.hosts[host], &state)
     {
-        // The operator tries each host, because some are off. The expected revision lets only one attempt count.
-        for to in 0..world.hosts.len() {
-            attest_rebooted_host(&world.hosts[host], &mut world.ctx, &state, to);
+        // The operator tries each host, because some are off or cut off. The expected revision lets only one attempt count.
+        for at in 0..world.hosts.len() {
+            attest_rebooted_host(&world.hosts[host], &mut world.ctx, &state, at, at);
         }
         return None;
     }
@@ -102,6 +102,11 @@ fn act_on_hosts(world: &mut SimWorld, act: &Act, random: &mut SimRandom) -> Opti
 pub(super) fn fits_hosts(world: &SimWorld, viewer: usize, act: &Act) -> bool {
     let SimWorld { hosts, ctx, .. } = world;
     match act {
+        // Such a host is on already, and the alert about its clone says what to do.
+        Act::BringBack(node) => !ctx
+            .host_by_name(node)
+            .zip(newest_state(hosts, ctx))
+            .is_some_and(|(host, state)| has_rebooted_beside_clone(&hosts[host], state)),
         Act::RepairNetwork => {
             hosts.iter().any(|host| !ctx.network.is_open(viewer, host.index, 0, ctx.now_us))
         }

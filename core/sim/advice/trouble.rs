@@ -108,8 +108,11 @@ fn find_data(act: &Act, world: &SimWorld) -> Option<(SlotData, bool)> {
 
 fn is_purpose_reached(act: &Act, state: &State, reading: &Reading) -> bool {
     match act {
+        // A host that has rebooted beside its clone votes again, but stays lost until the operator follows the alert.
         Act::BringBack(node) | Act::Rejoin(node) => {
+            let is_attest_advised = reading.pieces.iter().any(|piece| piece.act == Act::Attest(node.clone()));
             state.nodes.get(node).is_none_or(|record| !record.is_lost())
+                || (state.second_host(node).is_some() && is_attest_advised)
         }
         // A host that was taken for a clone rejoins at once, and gets new claims.
         Act::Attest(node) => {

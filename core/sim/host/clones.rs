@@ -105,8 +105,15 @@ pub(crate) fn has_rebooted_beside_clone(host: &SimHost, newest: &State) -> bool 
         && newest.nodes.get(&host.name).is_some_and(|record| record.boot != host.boot_id())
 }
 
-/// Does what the alert says for a host that has rebooted while its clone ran. The command goes to the host `to`.
-pub(crate) fn attest_rebooted_host(host: &SimHost, ctx: &mut SimContext, newest: &State, to: usize) {
+/// Does what the alert says for a host that has rebooted while its clone ran. The command is typed on the host `from`,
+/// and goes to the host `to`.
+pub(crate) fn attest_rebooted_host(
+    host: &SimHost,
+    ctx: &mut SimContext,
+    newest: &State,
+    from: usize,
+    to: usize,
+) {
     let node = &host.name;
     let proposal = Proposal {
         request_id: None,
@@ -116,5 +123,5 @@ pub(crate) fn attest_rebooted_host(host: &SimHost, ctx: &mut SimContext, newest:
         command: Command::AttestDead { node: node.clone(), reason: "it has rebooted".to_owned() },
     };
     let origin = ProposalOrigin::Nobody;
-    ctx.send_message(host.index, to, SimMessage::Propose { proposal: Box::new(proposal), origin, hops: 0 });
+    ctx.send_message(from, to, SimMessage::Propose { proposal: Box::new(proposal), origin, hops: 0 });
 }
