@@ -142,6 +142,11 @@ fn a_host_that_has_rebooted_beside_its_clone_returns_by_the_advice_of_the_alert(
 }
 
 #[test]
+fn a_restore_separates_two_members_whose_data_are_on_one_node() {
+    run_without_violation([3_026_652_517]);
+}
+
+#[test]
 fn an_old_version_gives_up_its_address_on_a_dead_link() {
     run_without_violation([264_501_291]);
 }

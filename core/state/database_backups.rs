@@ -11,6 +11,7 @@
 
 use quorate_model::database::DatabaseKind;
 use quorate_model::ids::{InstanceId, NodeId, ServiceName, SlotId, Token};
+use quorate_model::level::FeatureLevel;
 use quorate_model::room::{CopyRoom, DiskAmount};
 
 use crate::records::primaries::RoleHolder;
@@ -123,6 +124,18 @@ impl State {
     pub fn find_restore_home(&self, slot: &SlotId) -> Option<&NodeId> {
         let is_seed = self.is_database(&slot.service) && self.find_chosen_backup(slot).is_some();
         let node = &self.data_home(slot).filter(|_| is_seed || self.has_replaced_data(slot))?.node;
+        // A drain of a stopped database may leave the data of two members on one node, where only one of them can run.
+        let is_neighbour = |(other, data): (&SlotId, &SlotData)| {
+            other != slot
+                && self.is_slot_wanted(other)
+                && data.home.as_ref().is_some_and(|home| home.node == *node)
+        };
+        if !is_seed
+            && self.level >= FeatureLevel::V0_13
+            && self.list_member_data(&slot.service).any(is_neighbour)
+        {
+            return None;
+        }
         self.nodes.get(node).is_some_and(|record| !record.is_lost() && !record.cordoned).then_some(node)
     }
 
