@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct FeatureLevel(pub u8);
 
 /// Each level with the first release that knows it, in order.
-const LEVEL_RELEASES: [(FeatureLevel, (u32, u32)); 13] = [
+const LEVEL_RELEASES: [(FeatureLevel, (u32, u32)); 14] = [
     (FeatureLevel::FIRST, (0, 1)),
     (FeatureLevel::V0_2, (0, 2)),
     (FeatureLevel::V0_3, (0, 3)),
@@ -25,6 +25,7 @@ const LEVEL_RELEASES: [(FeatureLevel, (u32, u32)); 13] = [
     (FeatureLevel::V0_11, (0, 11)),
     (FeatureLevel::V0_12, (0, 12)),
     (FeatureLevel::V0_13, (0, 13)),
+    (FeatureLevel::V0_14, (0, 14)),
 ];
 
 impl FeatureLevel {
@@ -54,6 +55,8 @@ impl FeatureLevel {
     pub const V0_12: Self = Self(14);
     /// The level of release 0.13: the rules that protect data are checked at the grant and the failover.
     pub const V0_13: Self = Self(15);
+    /// The level of release 0.14: more keys of the front and of routes, and projects own their secrets.
+    pub const V0_14: Self = Self(16);
     /// The highest one that this release knows.
     pub const NEWEST: Self = LEVEL_RELEASES[LEVEL_RELEASES.len() - 1].0;
 
@@ -117,7 +120,7 @@ mod tests {
     fn a_release_knows_what_came_with_it_and_before_it() {
         let level = |release| FeatureLevel::of_release(release).0;
         assert_eq!(["0.1.0", "0.1.9", "", "main"].map(level), [3; 4]);
-        assert_eq!(["0.2.0", "0.2.0-rc1", "0.3.1", "1.0.0"].map(level), [4, 4, 5, 15]);
+        assert_eq!(["0.2.0", "0.2.0-rc1", "0.3.1", "1.0.0"].map(level), [4, 4, 5, 16]);
         assert_eq!(FeatureLevel::V0_2.first_release(), "0.2");
         assert_eq!(FeatureLevel::of_release(env!("CARGO_PKG_VERSION")), FeatureLevel::NEWEST);
     }

@@ -23,7 +23,7 @@ pub(super) const FIRST: &str = "0.1.0";
 /// The last release that does not record where data are.
 const PREVIOUS: &str = "0.5.0";
 /// The first release with the newest level.
-pub(super) const NEWEST: &str = "0.13.0";
+pub(super) const NEWEST: &str = "0.14.0";
 
 /// Separates the random stream of upgrades from the world's.
 const STREAM: u64 = 0x7570_6772_6164_6573;

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 /// Raised whenever the messages below or their meaning change. Node and guard come from one binary, but a running guard
 /// outlives an upgrade. It starts fronts and databases from its own binary, so every release raises this too.
-pub const PROTOCOL_VERSION: u16 = 18;
+pub const PROTOCOL_VERSION: u16 = 19;
 
 /// The longest frame; an inventory of thousands of instances stays well below.
 pub const MAX_FRAME: usize = 16 << 20;
@@ -282,7 +282,7 @@ mod tests {
     #[test]
     fn each_release_replaces_the_guard() {
         let release = env!("CARGO_PKG_VERSION").trim_end_matches("-dev");
-        assert_eq!((release, PROTOCOL_VERSION), ("0.13.0", 18), "raise the protocol with the release");
+        assert_eq!((release, PROTOCOL_VERSION), ("0.14.0", 19), "raise the protocol with the release");
     }
 
     #[test]
