@@ -34,6 +34,8 @@ pub const STATUS_FILE: &str = "status.json";
 pub const MAX_STATUS_BYTES: u64 = 1024 * 1024;
 /// The folder that holds `NAME.pem` for each of [`FrontSpec::certificates`]. The node replaces these while the front runs.
 pub const OWN_FOLDER: &str = "own";
+/// The folder in which a front writes the access log of each service.
+pub const ACCESS_FOLDER: &str = "access";
 /// The variable with the path of Caddy's storage, for the roles that order certificates.
 pub const STORAGE_VARIABLE: &str = "QUORATE_STATE_DIR";
 
@@ -45,6 +47,9 @@ pub const HTTPS_PORT: &str = "https";
 pub const HEALTH_PORT: &str = "health";
 /// The port from which the fronts copy an issuer's certificates.
 pub const COPIES_PORT: &str = "copies";
+
+/// By default, a front gives up on an instance that has been silent for this long, before or within its answer.
+pub const ANSWER_TIMEOUT: Millis = Millis(300_000);
 
 /// A running node changes the modification time of [`ROUTES_FILE`] at least this often.
 pub const TOUCH_INTERVAL: Millis = Millis(2_000);

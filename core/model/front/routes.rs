@@ -5,8 +5,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::ClientNetwork;
 use crate::ids::ServiceName;
 use crate::routes::Route;
+use crate::units::Millis;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -19,6 +21,8 @@ pub struct FrontRoutes {
     pub issuer: Option<FrontIssuer>,
     /// It changes with the cluster's secret. A single front has none.
     pub pair: Option<FrontPair>,
+    /// The front believes the header `X-Forwarded-For` of requests from these networks.
+    pub trusted_proxies: Vec<ClientNetwork>,
 }
 
 impl FrontRoutes {
@@ -39,6 +43,10 @@ pub struct FrontInstance {
     pub listen: String,
     /// Its ports by their names, such as [`HTTP_PORT`](super::HTTP_PORT).
     pub ports: BTreeMap<String, u16>,
+    /// The time from its stop signal until it is killed.
+    pub grace: Millis,
+    /// True if the node kept the ports for visitors open while this instance started. They are then not in another program's use.
+    pub inherits_ports: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +63,12 @@ pub struct RoutedService {
     pub endpoints: Vec<FrontEndpoint>,
     /// True if an instance is expected soon. Unless an endpoint accepts them, requests then wait within the front's bound.
     pub holds: bool,
+    /// How long an instance may stay silent, if that is not [`ANSWER_TIMEOUT`](super::ANSWER_TIMEOUT).
+    pub timeout: Option<Millis>,
+    /// The HTML that visitors get with a 503 of the front.
+    pub maintenance_page: Option<String>,
+    /// True if every visitor gets that page, although instances may be running.
+    pub is_in_maintenance: bool,
 }
 
 /// Requests for the name `from` are redirected to the same path on the name `to`.

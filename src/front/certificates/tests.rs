@@ -77,7 +77,8 @@ async fn start_issuer(folder: TempDir, hosts: &str) -> TestIssuer {
     let [http, copies] = listeners.map(|listener| listener.local_addr().unwrap().port());
     let ports = [(HTTP_PORT, http), (COPIES_PORT, copies), (HEALTH_PORT, 0)]
         .map(|(name, port)| (name.to_owned(), port));
-    let instance = FrontInstance { listen: "127.0.0.1".to_owned(), ports: ports.into() };
+    let instance =
+        FrontInstance { listen: "127.0.0.1".to_owned(), ports: ports.into(), ..FrontInstance::default() };
     let base = FrontRoutes { instance, pair: Some(make_pair()), ..FrontRoutes::default() };
     let (routes, receiver) = watch::channel(with_hosts(&base, hosts));
     let spec = make_spec(FrontRole::Issuer);

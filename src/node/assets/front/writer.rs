@@ -169,6 +169,8 @@ impl RouteWriter {
         routes.instance = FrontInstance {
             listen: choose_listen_address(&self.start.host, self.context.local_address).to_string(),
             ports: spec.ports_by_name(&[]),
+            grace: spec.stop.grace,
+            inherits_ports: false,
         };
         routes.pair = self.pair.clone();
         let mut problems = Vec::new();
