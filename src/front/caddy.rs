@@ -1,6 +1,6 @@
 //! The process of the Caddy that serves visitors.
 
-use std::io::{ErrorKind, PipeWriter};
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
@@ -24,18 +24,38 @@ const START_FILE: &str = "run/start.json";
 const CALL_LIMIT: Duration = Duration::from_secs(30);
 const MAX_ANSWER_BYTES: usize = 1 << 20;
 
-/// Returns true if the installed Caddy can keep WebSockets open through a reload.
-pub(crate) async fn can_keep_streams() -> anyhow::Result<bool> {
-    let output = run_program(ProgramCall::new("caddy").args(["version"]), CALL_LIMIT)
-        .await
-        .context("run on this host: apt install caddy && systemctl disable --now caddy")?;
-    let minor = output.stdout.split('.').nth(1).and_then(|minor| minor.parse::<u32>().ok());
-    ensure!(
-        minor.is_none_or(|minor| minor >= 6),
-        "the front needs Caddy 2.6 or later, not {}",
-        output.last_line()
-    );
-    Ok(minor.is_some_and(|minor| minor >= 7))
+/// The minor version of the installed Caddy 2.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CaddyVersion(pub(crate) u32);
+
+impl CaddyVersion {
+    const OLDEST: u32 = 6;
+
+    /// A build that does not tell its version counts as the oldest one.
+    pub(crate) async fn ask() -> anyhow::Result<Self> {
+        let output = run_program(ProgramCall::new("caddy").args(["version"]), CALL_LIMIT)
+            .await
+            .context("run on this host: apt install caddy && systemctl disable --now caddy")?;
+        let minor =
+            output.stdout.split('.').nth(1).and_then(|minor| minor.parse().ok()).unwrap_or(Self::OLDEST);
+        ensure!(minor >= Self::OLDEST, "the front needs Caddy 2.6 or later, not {}", output.last_line());
+        Ok(Self(minor))
+    }
+
+    /// True if WebSockets can stay open through a reload.
+    pub(crate) fn keeps_streams(self) -> bool {
+        self.0 >= 7
+    }
+
+    /// True if a request's body can still be read over HTTP/1.1 once its answer has begun.
+    pub(crate) fn has_full_duplex(self) -> bool {
+        self.0 >= 8
+    }
+
+    /// True if a compressed stream is passed on as it arrives.
+    pub(crate) fn flushes_encoders(self) -> bool {
+        self.0 >= 9
+    }
 }
 
 /// Two Caddys of one account would share a port without an error, and each would get half of the requests.
@@ -64,15 +84,17 @@ pub(crate) struct ServingCaddy(Child);
 
 impl ServingCaddy {
     /// Starts a Caddy that has no open port yet, and waits until it takes a configuration.
-    pub(crate) async fn start(access_log: PipeWriter) -> anyhow::Result<Self> {
+    pub(crate) async fn start() -> anyhow::Result<Self> {
         std::fs::remove_file(ADMIN_SOCKET).ok();
         std::fs::write(START_FILE, configure_process().to_string())?;
         let mut command = Command::new("caddy");
         command.args(["run", "--config", START_FILE]).env("XDG_CONFIG_HOME", ".").env("XDG_DATA_HOME", ".");
         // A proxy of the host is not meant for the back ends.
-        command.env("NO_PROXY", "*").stdin(Stdio::null()).stdout(access_log).kill_on_drop(true);
+        command.env("NO_PROXY", "*").stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
         // Caddy's heap is small, so by default Go collects it very often.
         command.env("GOGC", "300");
+        // The guard signals the front's whole group, and Caddy would close its ports at once.
+        command.process_group(0);
         end_with_parent(&mut command);
         let mut child = command.spawn().context("cannot start Caddy")?;
         let began = Instant::now();
@@ -86,10 +108,6 @@ impl ServingCaddy {
         Ok(Self(child))
     }
 
-    pub(crate) fn pid(&self) -> Option<Pid> {
-        self.0.id().and_then(|id| Pid::from_raw(id.cast_signed()))
-    }
-
     pub(crate) async fn wait(&mut self) -> std::io::Result<ExitStatus> {
         self.0.wait().await
     }
@@ -99,13 +117,10 @@ impl ServingCaddy {
         self.0.kill().await
     }
 
-    /// Lets the running requests finish. The guard limits how long that takes.
-    pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
-        if let Some(pid) = self.pid() {
-            kill_process(pid, Signal::TERM)?;
-        }
-        self.wait().await?;
-        Ok(())
+    /// Caddy then closes its ports and idle connections, and ends after the last request.
+    pub(crate) fn ask_to_stop(&self) -> std::io::Result<()> {
+        let pid = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+        Ok(pid.map_or(Ok(()), |pid| kill_process(pid, Signal::TERM))?)
     }
 }
 

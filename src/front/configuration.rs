@@ -9,12 +9,17 @@ use quorate_model::ids::ServiceName;
 use quorate_model::routes::Route;
 use serde_json::{Value, json};
 
-use crate::counting::{configure_logs, mark_answer, mark_request, skip_probes};
-use crate::gate::HEALTH_PATH;
-use crate::proxying::{ProxyTarget, pass_to_gate};
-use crate::routing::name_target;
+use crate::caddy::CaddyVersion;
+use crate::extra_lines::has_encoder;
+use crate::hop::{HEALTH_PATH, HopProtocol, MAX_HEADER_BYTES};
+use crate::proxying::{CHAIN_VARIABLE, HopProxy};
+use crate::routing::RequestTarget;
 
 pub(crate) const ADMIN_SOCKET: &str = "run/admin.sock";
+
+/// How long a visitor may take to send the headers of a request.
+const HEADER_TIMEOUT: &str = "30s";
+const IDLE_TIMEOUT: &str = "5m";
 
 /// The headers that an application may believe, so no visitor may send them. Many servers read `_` as `-`.
 const RESERVED_HEADERS: [&str; 8] = [
@@ -39,20 +44,21 @@ pub(crate) fn is_guarded(service: &RoutedService) -> bool {
 /// The configuration without any server.
 pub(crate) fn configure_process() -> Value {
     let admin = json!({"listen": format!("unix/{ADMIN_SOCKET}"), "origins": ["localhost"], "config": {"persist": false}});
-    let mut logs = configure_logs();
-    // The proxy would log an error for each request that finds no record.
-    logs["default"]["exclude"] = json!(["http.log.access", "http.handlers.reverse_proxy"]);
-    json!({"admin": admin, "logging": {"logs": logs}})
+    // Without the filter, each error would bring its request onto the disk, with the query.
+    let encoder =
+        json!({"format": "filter", "wrap": {"format": "json"}, "fields": {"request": {"filter": "delete"}}});
+    // The proxy would log an error for each visitor who leaves in the middle of an answer.
+    let log = json!({"encoder": encoder, "exclude": ["http.handlers.reverse_proxy"]});
+    json!({"admin": admin, "logging": {"logs": {"default": log}}})
 }
 
 /// What does not change while the front runs.
 pub(crate) struct CaddyWiring {
     pub(crate) http_port: u16,
     pub(crate) https_port: u16,
-    pub(crate) records: SocketAddr,
     pub(crate) challenges: SocketAddr,
     pub(crate) certificate_url: String,
-    pub(crate) keeps_streams: bool,
+    pub(crate) version: CaddyVersion,
 }
 
 impl CaddyWiring {
@@ -70,75 +76,102 @@ impl CaddyWiring {
     }
 
     fn build_server(&self, routes: &FrontRoutes, extras: &ExtraHandlers, is_secure: bool) -> Value {
-        let (scheme, port) = if is_secure { ("https", self.https_port) } else { ("http", self.http_port) };
-        let mut steps = vec![
-            json!({"handle": [{"handler": "headers", "request": {"delete": RESERVED_HEADERS}}]}),
-            skip_probes(),
-            json!({"match": [{"path": [HEALTH_PATH]}], "handle": [pass_to_gate(HEALTH_PATH)]}),
-        ];
+        let port = if is_secure { self.https_port } else { self.http_port };
+        let mut first = vec![json!({"handler": "headers", "request": {"delete": RESERVED_HEADERS}})];
+        if !routes.trusted_proxies.is_empty() {
+            first.insert(
+                0,
+                json!({"handler": "vars", CHAIN_VARIABLE: "{http.request.header.X-Forwarded-For}"}),
+            );
+        }
+        let health = self.describe_proxy(routes, RequestTarget::Health).build_proxy(HopProtocol::Http);
+        let mut steps =
+            vec![json!({"handle": first}), json!({"match": [{"path": [HEALTH_PATH]}], "handle": [health]})];
         if !is_secure {
             let proxy =
                 json!({"handler": "reverse_proxy", "upstreams": [{"dial": self.challenges.to_string()}]});
             steps.push(json!({"match": [{"path": ["/.well-known/acme-challenge/*"]}], "handle": [proxy]}));
         }
-        // The gate redirects the plain requests for a name, before anybody is asked for a password.
+        // The hop redirects the plain requests for a name, before anybody is asked for a password.
         for (route, name, service) in
             list_own_routes(routes).into_iter().filter(|(route, ..)| is_secure || !route.has_name())
         {
-            // Refused lines must not cause a reload. The gate decides whether their service stays open.
+            // Refused lines must not cause a reload. The hop decides whether their service stays open.
             if route.path.is_empty()
                 && service.basic_auth.is_none()
                 && !matches!(extras.get(name), Some(Some(_)))
             {
                 continue;
             }
-            let handlers = self.build_service(name, service, extras);
+            let handlers = self.build_service(routes, name, service, extras);
             steps.push(json!({"match": [match_route(route, routes, is_secure)], "handle": handlers, "terminal": true}));
         }
-        steps.push(json!({"handle": [mark_request(None)]}));
-        steps.extend(self.build_proxy(format!("{{http.request.host}}.{scheme}"), None));
-        json!({
+        let by_host = RequestTarget::Host { name: "{http.request.host}", is_secure };
+        steps.extend(self.describe_proxy(routes, by_host).build_routes());
+        let mut server = json!({
             "listen": [format!(":{port}")],
             "protocols": ["h1", "h2"],
             "automatic_https": {"disable": true},
-            "logs": {},
+            "read_header_timeout": HEADER_TIMEOUT,
+            "idle_timeout": IDLE_TIMEOUT,
+            "max_header_bytes": MAX_HEADER_BYTES,
             "routes": steps,
-        })
+        });
+        if self.version.has_full_duplex() {
+            server["enable_full_duplex"] = json!(true);
+        }
+        server
     }
 
-    fn build_proxy(&self, target: String, service: Option<&ServiceName>) -> Vec<Value> {
-        let response_headers = mark_answer(service);
-        ProxyTarget {
+    fn describe_proxy<'a>(&self, routes: &FrontRoutes, target: RequestTarget<'a>) -> HopProxy<'a> {
+        HopProxy {
             target,
-            records: self.records,
-            keeps_streams: self.keeps_streams,
-            keeps_real_ip: service.is_some(),
-            response_headers,
+            keeps_streams: self.version.keeps_streams(),
+            passes_chain: !routes.trusted_proxies.is_empty(),
+            raises_errors: false,
         }
-        .build_routes()
     }
 
     fn build_service(
         &self,
+        routes: &FrontRoutes,
         name: &ServiceName,
         service: &RoutedService,
         extras: &ExtraHandlers,
     ) -> Vec<Value> {
-        let mut handlers = vec![mark_request(Some(name))];
-        handlers.extend(service.basic_auth.as_deref().map(require_login));
-        if let Some(extra) = extras.get(name) {
-            if let Some(extra) = extra {
-                // Without a root, `file_server` would publish the working directory, which has the private keys.
-                handlers.extend([json!({"handler": "vars", "root": "run/nothing"}), extra.clone()]);
+        let mut handlers = Vec::from_iter(service.basic_auth.as_deref().map(require_login));
+        let extra = extras.get(name);
+        let target = match extra {
+            Some(_) => {
+                RequestTarget::Service { name: name.as_str(), has_password: service.basic_auth.is_some() }
             }
-            let target = name_target(name, service.basic_auth.is_some());
-            handlers.push(json!({"handler": "subroute", "routes": self.build_proxy(target, Some(name))}));
-        } else {
-            let body = "The settings for this host name are not loaded.";
-            handlers.push(json!({"handler": "static_response", "status_code": 503, "body": body}));
+            None => RequestTarget::Closed { name: name.as_str() },
+        };
+        let mut proxy = self.describe_proxy(routes, target);
+        if let Some(Some(extra)) = extra {
+            if has_encoder(extra) {
+                handlers.extend(spare_streams());
+            }
+            // Without a root, `file_server` would publish the working directory, which has the private keys.
+            handlers.extend([json!({"handler": "vars", "root": "run/nothing"}), extra.clone()]);
+            proxy.raises_errors = !extra["errors"].is_null();
         }
+        handlers.push(proxy.build_handler());
         handlers
     }
+}
+
+/// The handlers before lines that compress. The compressor would hold back even the headers of an event stream until its
+/// first event. The hop marks other streams with the encoding `identity`, which is not meant for visitors.
+fn spare_streams() -> [Value; 2] {
+    let wants_events = json!({"header": {"Accept": ["*text/event-stream*"]}});
+    let refuse_encodings =
+        json!({"handler": "headers", "request": {"set": {"Accept-Encoding": ["identity"]}}});
+    let is_marked = json!({"headers": {"Content-Encoding": ["identity"]}});
+    [
+        json!({"handler": "subroute", "routes": [{"match": [wants_events], "handle": [refuse_encodings]}]}),
+        json!({"handler": "headers", "response": {"deferred": true, "require": is_marked, "delete": ["Content-Encoding"]}}),
+    ]
 }
 
 /// Caddy would read braces as a placeholder, and a star as a pattern.
@@ -147,36 +180,50 @@ fn is_plain(text: &str) -> bool {
         && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-@+/$".contains(letter))
 }
 
-/// The routes that Caddy has to match itself, the longest path first.
+/// Only the first label of a name may be a star.
+fn is_plain_route(route: &str) -> bool {
+    is_plain(route.strip_prefix("*.").unwrap_or(route))
+}
+
+/// The routes that Caddy has to match itself: exact names before wildcards, and the longest path first.
 fn list_own_routes(routes: &FrontRoutes) -> Vec<(&Route, &ServiceName, &RoutedService)> {
     let mut own = Vec::new();
     for (name, service) in &routes.services {
-        for route in service.routes.iter().filter(|route| route.host == "*" || is_plain(&route.to_string())) {
+        for route in
+            service.routes.iter().filter(|route| route.host == "*" || is_plain_route(&route.to_string()))
+        {
             if is_guarded(service) || !route.path.is_empty() {
                 own.push((route, name, service));
             }
         }
     }
-    own.sort_by_key(|(route, ..)| Reverse(route.path.len()));
+    own.sort_by_key(|(route, ..)| {
+        (route.host == "*", route.host.starts_with('*'), Reverse(route.path.len()))
+    });
     own
 }
 
 fn match_route(route: &Route, routes: &FrontRoutes, is_secure: bool) -> Value {
     let Route { host, path } = route;
-    if host == "*" {
-        let mut taken = if is_secure { BTreeSet::new() } else { routes.list_names() };
-        for service in routes.services.values() {
-            let whole = service.routes.iter().filter(|other| other.path.is_empty());
-            taken.extend(whole.map(|other| other.host.clone()));
-            taken.extend(service.redirects.iter().map(|redirect| redirect.from.clone()));
-        }
-        taken.retain(|other| is_plain(other));
-        json!({"not": [{"host": taken}]})
-    } else if path.is_empty() {
-        json!({"host": [host]})
-    } else {
-        json!({"host": [host], "path": [format!("/{path}"), format!("/{path}/*")]})
+    let mut matcher = if host == "*" { json!({}) } else { json!({"host": [host]}) };
+    if !path.is_empty() {
+        matcher["path"] = json!([format!("/{path}"), format!("/{path}/*")]);
     }
+    // A star leaves the names alone that have a more exact route.
+    if let Some(suffix) = host.strip_prefix('*') {
+        let mut taken = BTreeSet::new();
+        for service in routes.services.values() {
+            let others = service
+                .routes
+                .iter()
+                .filter(|other| other.path.is_empty() || (!is_secure && other.has_name()));
+            taken.extend(others.map(|other| &other.host));
+            taken.extend(service.redirects.iter().map(|redirect| &redirect.from));
+        }
+        taken.retain(|other| *other != host && other.ends_with(suffix) && is_plain_route(other));
+        matcher["not"] = json!([{"host": taken}]);
+    }
+    matcher
 }
 
 /// Leaves out the logins for which Caddy would refuse the whole configuration. Without any, it admits nobody.
@@ -201,10 +248,9 @@ mod tests {
         let wiring = CaddyWiring {
             http_port: 80,
             https_port: 443,
-            records: address,
             challenges: address,
             certificate_url: String::new(),
-            keeps_streams: false,
+            version: CaddyVersion(6),
         };
         wiring.configure(routes, &routes.services.keys().map(|name| (name.clone(), None)).collect())
     }
@@ -227,6 +273,15 @@ mod tests {
         let listed = Vec::from_iter(own.iter().map(|(route, ..)| route.to_string()));
         assert_eq!(listed, ["a.example/x/y", "a.example/x", "*"]);
         assert_eq!(match_route(own[2].0, &routes, true), json!({"not": [{"host": ["b.example"]}]}));
+    }
+
+    #[test]
+    fn a_wildcard_comes_after_exact_names_and_leaves_them_alone() {
+        let routes =
+            make_routes(&[("any", "*.a.example/x/y"), ("api", "b.a.example/x c.a.example d.example")]);
+        let own = list_own_routes(&routes);
+        assert_eq!(Vec::from_iter(own.iter().map(|(route, ..)| &route.host)), ["b.a.example", "*.a.example"]);
+        assert_eq!(match_route(own[1].0, &routes, true)["not"], json!([{"host": ["c.a.example"]}]));
     }
 
     #[test]

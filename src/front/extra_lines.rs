@@ -63,7 +63,36 @@ fn extract_handler(mut adapted: Value) -> anyhow::Result<Value> {
     } else {
         handler["errors"] = Value::Null;
     }
+    close_side_connections(&mut handler);
     Ok(handler)
+}
+
+/// After a proxy such as `forward_auth`, the request goes on to the hop. Caddy has one address to dial for both, so a
+/// connection that is opened late could lead to the wrong one. That cannot happen if each request waits for its own.
+fn close_side_connections(value: &mut Value) {
+    if value.get("handler").is_some_and(|handler| handler == "reverse_proxy")
+        && value.get("handle_response").is_some()
+    {
+        if value["transport"].is_null() {
+            value["transport"] = json!({"protocol": "http"});
+        }
+        if value["transport"]["protocol"] == "http" {
+            value["transport"]["keep_alive"] = json!({"enabled": false});
+        }
+    }
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(close_side_connections),
+        Value::Object(fields) => fields.values_mut().for_each(close_side_connections),
+        _ => {}
+    }
+}
+
+pub(crate) fn has_encoder(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(has_encoder),
+        Value::Object(fields) => value["handler"] == "encode" || fields.values().any(has_encoder),
+        _ => false,
+    }
 }
 
 #[cfg(test)]
@@ -87,5 +116,15 @@ mod tests {
         assert_eq!(wrapped["routes"], json!([{}]));
         let named = json!({"match": [{"host": ["a.example"]}], "terminal": true});
         assert!(extract(json!({"listen": [":80"], "routes": [named]})).is_err());
+    }
+
+    #[test]
+    fn a_proxy_that_a_request_passes_on_its_way_keeps_no_connections() {
+        let passed = json!({"handler": "reverse_proxy", "handle_response": []});
+        let mut handler = json!({"routes": [{"handle": [passed, {"handler": "reverse_proxy"}]}]});
+        close_side_connections(&mut handler);
+        let handlers = &handler["routes"][0]["handle"];
+        assert_eq!(handlers[0]["transport"], json!({"protocol": "http", "keep_alive": {"enabled": false}}));
+        assert_eq!(handlers[1], json!({"handler": "reverse_proxy"}));
     }
 }

@@ -1,20 +1,20 @@
 //! Runs an instance of a service with the key `front`. The guard starts this program under the account `caddy`, in the
-//! instance's folder. Caddy carries all traffic; this process configures it and tells it where each request goes.
+//! instance's folder. Caddy talks to the visitors; this process configures it, and passes each request on to an instance.
 
+mod access_log;
 mod caddy;
 mod certificates;
 mod configuration;
 mod counting;
 mod extra_lines;
-mod gate;
+mod hop;
 mod loading;
-mod probes;
+mod open_requests;
 mod proxying;
-mod records;
 mod refusal;
 mod routing;
 mod shared;
-mod silent_hosts;
+mod stopping;
 mod supervisor;
 
 use std::io::Write;

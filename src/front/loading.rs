@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::caddy::load_configuration;
 use crate::configuration::{CaddyWiring, ExtraHandlers, is_guarded};
-use crate::extra_lines::adapt_lines;
+use crate::extra_lines::{adapt_lines, has_encoder};
 use crate::shared::SharedFront;
 
 pub(crate) struct CaddyLoader {
@@ -62,6 +62,10 @@ impl CaddyLoader {
                 service.basic_auth.is_none() && matches!(self.accepted.get(*name), Some(None))
             });
             routing.unguarded = unguarded.map(|(name, _)| name.clone()).collect();
+            let stalling = self.accepted.iter().filter(|(_, handler)| {
+                !self.wiring.version.flushes_encoders() && handler.as_ref().is_some_and(has_encoder)
+            });
+            routing.stalling_encoders = stalling.map(|(name, _)| name.clone()).collect();
         });
         outcome
     }

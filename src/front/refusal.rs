@@ -15,8 +15,7 @@ use quorate_model::front::RoutedService;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 
-use crate::gate::{HEALTH_HEADER, HEALTH_PATH};
-use crate::probes::{BackendState, DIAL_LIMIT};
+use crate::hop::{DIAL_LIMIT, HEALTH_HEADER, HEALTH_PATH};
 use crate::shared::{FrontAbility, SharedFront};
 
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
@@ -73,7 +72,7 @@ async fn measure_ability(front: &SharedFront, http_port: u16) -> FrontAbility {
         let expected = routing.expected.iter().filter_map(|name| routing.routes.services.get(name));
         (Vec::from_iter(expected.cloned()), routing.routes.issuer.clone())
     };
-    let checks = join_all(services.iter().map(|service| is_reached(front, service)));
+    let checks = join_all(services.iter().map(is_reached));
     // The public name leads to the other fronts also when the private network is cut.
     let name = services.iter().flat_map(|service| &service.routes).find(|route| route.has_name());
     let endpoints = services.iter().flat_map(|service| &service.endpoints);
@@ -88,9 +87,10 @@ async fn measure_ability(front: &SharedFront, http_port: u16) -> FrontAbility {
     judge_ability(reached, services.len() - reached, answers.into_iter().flatten().max())
 }
 
-async fn is_reached(front: &SharedFront, service: &RoutedService) -> bool {
-    let checks = service.endpoints.iter().map(|endpoint| front.probes.check(endpoint, Duration::ZERO));
-    join_all(checks).await.iter().any(|state| matches!(state, BackendState::Open(_)))
+async fn is_reached(service: &RoutedService) -> bool {
+    let addresses = service.endpoints.iter().map(|endpoint| (endpoint.host.as_str(), endpoint.port));
+    let attempts = join_all(addresses.map(|address| timeout(DIAL_LIMIT, TcpStream::connect(address)))).await;
+    attempts.iter().any(|attempt| matches!(attempt, Ok(Ok(_))))
 }
 
 /// Behind NAT, this front may be among those asked. It stops saying that it serves all one round before it can refuse.

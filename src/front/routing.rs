@@ -1,29 +1,68 @@
 //! Decides which service a request belongs to.
 //!
 //! A reload of Caddy closes idle connections and resets some new ones. So Caddy's configuration lists only the routes that
-//! have a path, a password or extra lines. For every other request, Caddy asks with the host name.
+//! have a path, a password or extra lines. For every other request, Caddy passes the host name on.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
-use quorate_model::front::{FrontEndpoint, FrontRoutes};
+use quorate_model::front::{FrontRoutes, RoutedService};
 use quorate_model::ids::ServiceName;
-use xxhash_rust::xxh3::xxh3_64;
 
-/// Returns the target for a route in Caddy's configuration. It has a hash, because not every name fits a DNS label.
-/// It tells whether the route asks for a password, because a held request outlives the configuration that admitted it.
-pub(crate) fn name_target(service: &ServiceName, has_password: bool) -> String {
-    let kind = if has_password { "password" } else { "service" };
-    format!("s{:x}.{kind}", xxh3_64(service.as_str().as_bytes()))
+/// What Caddy has found out about a request. Caddy writes the kind, so a visitor cannot choose it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequestTarget<'a> {
+    Health,
+    /// None of Caddy's routes has matched.
+    Host {
+        name: &'a str,
+        is_secure: bool,
+    },
+    /// It tells whether the route has asked for a password, because a held request outlives the configuration that admitted it.
+    Service {
+        name: &'a str,
+        has_password: bool,
+    },
+    /// The route of a service whose lines Caddy has not loaded.
+    Closed {
+        name: &'a str,
+    },
+}
+
+impl<'a> RequestTarget<'a> {
+    pub(crate) fn parse(text: &'a str) -> Option<Self> {
+        match text.split_once(':')? {
+            ("health", _) => Some(Self::Health),
+            (kind @ ("http" | "https"), name) => Some(Self::Host { name, is_secure: kind == "https" }),
+            (kind @ ("service" | "password"), name) => {
+                Some(Self::Service { name, has_password: kind == "password" })
+            }
+            ("closed", name) => Some(Self::Closed { name }),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for RequestTarget<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Health => f.write_str("health:"),
+            Self::Closed { name } => write!(f, "closed:{name}"),
+            Self::Host { name, is_secure } => {
+                write!(f, "{}:{name}", if is_secure { "https" } else { "http" })
+            }
+            Self::Service { name, has_password } => {
+                write!(f, "{}:{name}", if has_password { "password" } else { "service" })
+            }
+        }
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum FrontDestination<'a> {
-    Instances {
-        endpoints: &'a [FrontEndpoint],
-        holds: bool,
-    },
+    Service(&'a RoutedService),
     /// To HTTPS on this name.
-    Redirect(&'a str),
+    Redirect(String),
     /// The request has not passed the service's password or extra lines.
     Closed,
     Unknown,
@@ -40,67 +79,93 @@ pub(crate) struct FrontRouting {
     pub(crate) closed: BTreeSet<ServiceName>,
     /// The services that ran, or were about to, when the routes were last current.
     pub(crate) expected: BTreeSet<ServiceName>,
+    /// The services whose lines compress answers, if this Caddy's compressor holds streams back.
+    pub(crate) stalling_encoders: BTreeSet<ServiceName>,
     by_host: BTreeMap<String, ServiceName>,
-    by_target: BTreeMap<String, ServiceName>,
-    redirects: BTreeMap<String, String>,
+    by_name: BTreeMap<String, ServiceName>,
+    redirects: BTreeMap<String, (String, ServiceName)>,
     names: BTreeSet<String>,
 }
 
 impl FrontRouting {
     pub(crate) fn set_routes(&mut self, routes: FrontRoutes) {
         self.by_host.clear();
-        self.by_target.clear();
+        self.by_name.clear();
         self.redirects.clear();
         if !routes.is_cut_off {
             self.expected.clear();
         }
         for (name, service) in &routes.services {
-            self.by_target.insert(name_target(name, true), name.clone());
-            if service.basic_auth.is_none() {
-                self.by_target.insert(name_target(name, false), name.clone());
-            }
+            self.by_name.insert(name.to_string(), name.clone());
             for route in service.routes.iter().filter(|route| route.path.is_empty()) {
                 self.by_host.insert(route.host.clone(), name.clone());
             }
             for redirect in &service.redirects {
-                self.redirects.insert(redirect.from.clone(), redirect.to.clone());
+                self.redirects.insert(redirect.from.clone(), (redirect.to.clone(), name.clone()));
             }
             if service.holds || !service.endpoints.is_empty() {
                 self.expected.insert(name.clone());
             }
         }
-        self.names = routes.list_names();
+        let all = routes.services.values().flat_map(|service| &service.routes);
+        self.names = all.filter(|route| route.has_name()).map(|route| route.host.clone()).collect();
+        self.names.extend(self.redirects.keys().cloned());
         self.routes = routes;
     }
 
-    /// `target` is `HOST.http`, `HOST.https`, or a result of [`name_target`]. Caddy adds the last label,
-    /// so a visitor cannot choose it.
-    pub(crate) fn find_destination(&self, target: &str) -> FrontDestination<'_> {
-        let target = target.to_ascii_lowercase();
-        let Some((host, scheme @ ("http" | "https"))) = target.rsplit_once('.') else {
-            return self.find_instances(self.by_target.get(&target), true);
+    /// Also returns the service for which the request is counted.
+    pub(crate) fn find_destination(
+        &self,
+        target: RequestTarget<'_>,
+    ) -> (Option<&ServiceName>, FrontDestination<'_>) {
+        let (host, is_secure) = match target {
+            RequestTarget::Host { name, is_secure } => (name.to_ascii_lowercase(), is_secure),
+            RequestTarget::Service { name, has_password } => {
+                let name = self.by_name.get(name);
+                return (name, self.find_service(name, true, has_password));
+            }
+            RequestTarget::Closed { name } => return (self.by_name.get(name), FrontDestination::Closed),
+            RequestTarget::Health => return (None, FrontDestination::Unknown),
         };
-        if let Some(name) = self.redirects.get(host).or(self.names.get(host).filter(|_| scheme == "http")) {
-            return FrontDestination::Redirect(name);
+        if let Some((to, name)) = self.redirects.get(&host) {
+            return (Some(name), FrontDestination::Redirect(to.clone()));
         }
+        let bare = host.strip_suffix('.').unwrap_or(&host);
+        let owner = self.by_host.get(bare).or_else(|| self.by_host.get(&find_wildcard(bare)?));
+        let name = owner.or_else(|| self.by_host.get("*"));
         // Caddy's routes do not match a name with a final dot, so serving it would skip their passwords.
-        if let Some(name) = host.strip_suffix('.').and_then(|bare| self.names.get(bare)) {
-            return FrontDestination::Redirect(name);
+        if (!is_secure || bare != host)
+            && (self.names.contains(bare)
+                || find_wildcard(bare).is_some_and(|pattern| self.names.contains(&pattern)))
+        {
+            return (name, FrontDestination::Redirect(bare.to_owned()));
         }
-        self.find_instances(self.by_host.get(host).or(self.by_host.get("*")), false)
+        (name, self.find_service(name, false, false))
     }
 
-    fn find_instances(&self, name: Option<&ServiceName>, is_own_route: bool) -> FrontDestination<'_> {
+    fn find_service(
+        &self,
+        name: Option<&ServiceName>,
+        is_own_route: bool,
+        has_password: bool,
+    ) -> FrontDestination<'_> {
         let Some((name, service)) = name.and_then(|name| self.routes.services.get_key_value(name)) else {
             return FrontDestination::Unknown;
         };
-        let is_guarded =
-            service.basic_auth.is_some() || (service.caddy_lines.is_some() && !self.unguarded.contains(name));
-        if self.closed.contains(name) || (is_guarded && !is_own_route) {
+        let lacks_password = service.basic_auth.is_some() && !has_password;
+        let lacks_lines = service.caddy_lines.is_some() && !is_own_route && !self.unguarded.contains(name);
+        if self.closed.contains(name) || lacks_password || lacks_lines {
             return FrontDestination::Closed;
         }
-        FrontDestination::Instances { endpoints: &service.endpoints, holds: service.holds }
+        FrontDestination::Service(service)
     }
+}
+
+/// Returns the wildcard that would cover this name. It stands for one label, as in a certificate.
+fn find_wildcard(host: &str) -> Option<String> {
+    let (label, parent) = host.split_once('.')?;
+    let is_label = |letter: char| letter.is_ascii_alphanumeric() || "-_".contains(letter);
+    (!label.is_empty() && label.chars().all(is_label)).then(|| format!("*.{parent}"))
 }
 
 /// Builds routes from the names of services and their labels `host`. Each service has one endpoint.
@@ -109,8 +174,13 @@ pub(crate) fn make_routes(labels: &[(&str, &str)]) -> FrontRoutes {
     let mut routes = FrontRoutes::default();
     for (port, (name, label)) in (1..).zip(labels) {
         let service = routes.services.entry(name.parse().unwrap()).or_default();
-        service.routes = label.split(' ').filter_map(quorate_model::routes::Route::parse).collect();
-        service.endpoints = vec![FrontEndpoint { host: "127.0.0.1".to_owned(), port, is_local: true }];
+        let make_route = |word: &str| {
+            let (host, path) = word.split_once('/').unwrap_or((word, ""));
+            quorate_model::routes::Route { host: host.to_owned(), path: path.to_owned() }
+        };
+        service.routes = label.split(' ').map(make_route).collect();
+        service.endpoints =
+            vec![quorate_model::front::FrontEndpoint { host: "127.0.0.1".to_owned(), port, is_local: true }];
     }
     routes
 }
@@ -121,9 +191,15 @@ mod tests {
 
     use super::*;
 
+    fn find<'a>(routing: &'a FrontRouting, target: &str) -> FrontDestination<'a> {
+        let parsed = RequestTarget::parse(target).unwrap();
+        assert_eq!(parsed.to_string(), target);
+        routing.find_destination(parsed).1
+    }
+
     fn find_port(routing: &FrontRouting, target: &str) -> Option<u16> {
-        match routing.find_destination(target) {
-            FrontDestination::Instances { endpoints, .. } => Some(endpoints[0].port),
+        match find(routing, target) {
+            FrontDestination::Service(service) => Some(service.endpoints[0].port),
             _ => None,
         }
     }
@@ -135,12 +211,27 @@ mod tests {
         routes.services.values_mut().next().unwrap().redirects.push(redirect);
         let mut routing = FrontRouting::default();
         routing.set_routes(routes);
-        for target in ["shop.example.http", "www.shop.example.http", "www.shop.example.https"] {
-            assert_eq!(routing.find_destination(target), FrontDestination::Redirect("shop.example"));
+        for target in ["http:shop.example", "http:www.shop.example", "https:www.shop.example"] {
+            assert_eq!(find(&routing, target), FrontDestination::Redirect("shop.example".to_owned()));
         }
-        assert_eq!(find_port(&routing, "SHOP.example.https"), Some(1));
-        assert_eq!(find_port(&routing, "10.0.0.5.http"), Some(1));
-        assert_eq!(find_port(&routing, "other.example.http"), Some(2));
+        assert_eq!(find_port(&routing, "https:SHOP.example"), Some(1));
+        assert_eq!(find_port(&routing, "http:10.0.0.5"), Some(1));
+        assert_eq!(find_port(&routing, "http:other.example"), Some(2));
+    }
+
+    #[test]
+    fn a_wildcard_stands_for_one_label_and_comes_after_exact_names() {
+        let mut routing = FrontRouting::default();
+        routing.set_routes(make_routes(&[
+            ("api", "api.shop.example"),
+            ("any", "*.shop.example"),
+            ("rest", "*"),
+        ]));
+        let hosts = ["api.shop.example", "ann.shop.example", "a.b.shop.example", "shop.example"];
+        assert_eq!(hosts.map(|host| find_port(&routing, &format!("https:{host}")).unwrap()), [1, 2, 3, 3]);
+        for target in ["http:ann.shop.example", "https:ann.shop.example."] {
+            assert_eq!(find(&routing, target), FrontDestination::Redirect("ann.shop.example".to_owned()));
+        }
     }
 
     #[test]
@@ -150,13 +241,12 @@ mod tests {
         routes.services.get_mut(&shop).unwrap().basic_auth = Some(Vec::new());
         let mut routing = FrontRouting::default();
         routing.set_routes(routes);
-        let own = name_target(&shop, true);
-        assert_eq!(find_port(&routing, &name_target(&shop, false)), None);
-        assert_eq!(find_port(&routing, "shop.example..https"), None);
-        assert_eq!(routing.find_destination("shop.example.https"), FrontDestination::Closed);
-        assert_eq!(routing.find_destination(&format!("{own}.https")), FrontDestination::Unknown);
-        assert_eq!(find_port(&routing, &own), Some(1));
+        assert_eq!(find(&routing, "service:shop"), FrontDestination::Closed);
+        assert_eq!(find(&routing, "https:shop.example"), FrontDestination::Closed);
+        assert_eq!(find_port(&routing, "https:shop.example."), None);
+        assert_eq!(find(&routing, "https:password:shop"), FrontDestination::Unknown);
+        assert_eq!(find_port(&routing, "password:shop"), Some(1));
         routing.closed.insert(shop);
-        assert_eq!(routing.find_destination(&own), FrontDestination::Closed);
+        assert_eq!(find(&routing, "password:shop"), FrontDestination::Closed);
     }
 }

@@ -14,7 +14,10 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::probes::BackendProbes;
+use crate::access_log::AccessLog;
+use crate::counting::RequestCounter;
+use crate::hop::ServicePools;
+use crate::open_requests::OpenRequests;
 use crate::routing::FrontRouting;
 
 /// How often the file is looked at if the host has no inotify instance left.
@@ -36,14 +39,18 @@ pub(crate) struct SharedFront {
     /// The same routes, for the tasks that look after the certificates.
     pub(crate) routes: watch::Sender<Arc<FrontRoutes>>,
     pub(crate) ability: watch::Sender<FrontAbility>,
-    pub(crate) probes: BackendProbes,
+    pub(crate) pools: ServicePools,
+    pub(crate) open_requests: OpenRequests,
+    pub(crate) counter: RequestCounter,
+    pub(crate) access_log: AccessLog,
     /// True from when Caddy is stopped in order to refuse connections until it serves again.
     pub(crate) is_paused: AtomicBool,
 }
 
 impl SharedFront {
     pub(crate) fn set_routes(&self, routes: FrontRoutes) {
-        self.probes.forget_unlisted(&routes);
+        self.pools.set_routes(&routes);
+        self.counter.set_routes(&routes);
         self.routes.send_replace(Arc::new(routes.clone()));
         self.routing.send_modify(|routing| routing.set_routes(routes));
     }

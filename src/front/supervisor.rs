@@ -16,21 +16,18 @@ use quorate_host::lock::lock;
 use quorate_model::front::{
     FrontProblem, FrontRole, FrontStatus, HEALTH_PORT, HTTP_PORT, HTTPS_PORT, STATUS_FILE,
 };
-use rustix::process::Pid;
-use tokio::net::{TcpListener, UdpSocket, UnixListener, UnixStream};
+use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::signal::unix::Signal;
 use tokio::time::sleep;
 
-use crate::caddy::{ServingCaddy, can_keep_streams, check_ports};
+use crate::caddy::{CaddyVersion, ServingCaddy, check_ports};
 use crate::certificates::FrontCertificates;
 use crate::configuration::CaddyWiring;
-use crate::counting::RequestCounter;
-use crate::gate::{GATE_SOCKET, build_gate};
+use crate::hop::{GRPC_SOCKET, HTTP_SOCKET, HopProtocol, serve_hop};
 use crate::loading::CaddyLoader;
-use crate::records::serve_records;
 use crate::refusal::{ask_front, watch_ability};
 use crate::shared::{FrontAbility, SharedFront, follow_routes};
-use crate::silent_hosts::watch_silent_hosts;
+use crate::stopping::stop_serving;
 
 /// Holds the sockets. The umask closes it to other accounts.
 const RUN_FOLDER: &str = "run";
@@ -43,60 +40,58 @@ pub(crate) async fn serve_visitors(
     certificates: &FrontCertificates,
     stop: Signal,
 ) -> anyhow::Result<()> {
-    let ports = front.routes.borrow().instance.ports.clone();
-    let find_port =
-        |name: &str| ports.get(name).copied().with_context(|| format!("the front has no port named {name}"));
+    let instance = front.routes.borrow().instance.clone();
+    let find_port = |name: &str| {
+        instance.ports.get(name).copied().with_context(|| format!("the front has no port named {name}"))
+    };
     let http_port = find_port(HTTP_PORT)?;
     let https_port = find_port(HTTPS_PORT)?;
-    check_ports([http_port, https_port]).await?;
+    let ports = [http_port, https_port];
+    if !instance.inherits_ports {
+        check_ports(ports).await?;
+    }
     std::fs::remove_dir_all(RUN_FOLDER).ok();
     std::fs::create_dir(RUN_FOLDER).context("cannot create the folder for the sockets")?;
-    let records = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let loader = CaddyLoader::new(CaddyWiring {
         http_port,
         https_port,
-        records: records.local_addr()?,
         challenges: certificates.challenge_address(),
         certificate_url: certificates.lookup_url(),
-        keeps_streams: can_keep_streams().await?,
+        version: CaddyVersion::ask().await?,
     });
-    let gate = axum::serve(UnixListener::bind(GATE_SOCKET)?, build_gate(front.clone()));
+    let http_hop = serve_hop(UnixListener::bind(HTTP_SOCKET)?, HopProtocol::Http, &front);
+    let grpc_hop = serve_hop(UnixListener::bind(GRPC_SOCKET)?, HopProtocol::Grpc, &front);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, find_port(HEALTH_PORT)?))
         .await
         .context("cannot open the health port")?;
     let health: Router = Router::new().fallback(answer_node).with_state((front.clone(), http_port));
-    let supervisor = FrontSupervisor {
-        front: &front,
-        certificates,
-        caddy: Mutex::default(),
-        counter: Mutex::default(),
-        problems: Mutex::default(),
-    };
+    let supervisor = FrontSupervisor { front: &front, certificates, ports, problems: Mutex::default() };
     tokio::select! {
         outcome = supervisor.run_caddy(loader, stop) => {
             write_status(&supervisor.collect_status()).ok();
+            front.access_log.flush().await;
             return outcome;
         }
         () = supervisor.keep_reporting() => {}
         () = follow_routes(&front) => {}
-        () = serve_records(records, &front) => {}
-        () = watch_silent_hosts(&front.probes, &supervisor.caddy) => {}
+        () = http_hop => {}
+        () = grpc_hop => {}
+        () = front.access_log.keep_writing(front.routes.subscribe()) => {}
         // The visitors of a single front have no other address to try.
         () = watch_ability(&front, http_port), if role == FrontRole::EveryNode => {}
-        _ = gate.into_future() => {}
         _ = axum::serve(listener, health).into_future() => {}
     }
     bail!("a part of the front has ended")
 }
 
-/// A Caddy that hangs fails this check, and so does a gate whose socket is gone. A front that refuses on purpose passes it,
+/// A Caddy that hangs fails this check, and so does a hop whose socket is gone. A front that refuses on purpose passes it,
 /// because a restart would not help.
 async fn answer_node(State((front, port)): State<(Arc<SharedFront>, u16)>) -> StatusCode {
     let is_answering =
         ask_front(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await.is_ok_and(|headers| headers.is_some());
     // Caddy's answer says nothing about the socket, because it may have come over a kept connection.
-    let has_gate = UnixStream::connect(GATE_SOCKET).await.is_ok();
-    if (is_answering && has_gate) || front.is_paused.load(Ordering::Relaxed) {
+    let has_hop = UnixStream::connect(HTTP_SOCKET).await.is_ok();
+    if (is_answering && has_hop) || front.is_paused.load(Ordering::Relaxed) {
         StatusCode::OK
     } else {
         StatusCode::SERVICE_UNAVAILABLE
@@ -106,8 +101,7 @@ async fn answer_node(State((front, port)): State<(Arc<SharedFront>, u16)>) -> St
 struct FrontSupervisor<'a> {
     front: &'a SharedFront,
     certificates: &'a FrontCertificates,
-    caddy: Mutex<Option<Pid>>,
-    counter: Mutex<RequestCounter>,
+    ports: [u16; 2],
     /// What the last load has found.
     problems: Mutex<Vec<FrontProblem>>,
 }
@@ -115,9 +109,7 @@ struct FrontSupervisor<'a> {
 impl FrontSupervisor<'_> {
     async fn run_caddy(&self, mut loader: CaddyLoader, mut stop: Signal) -> anyhow::Result<()> {
         loop {
-            let access_log = lock(&self.counter).open_log()?;
-            let mut caddy = ServingCaddy::start(access_log).await?;
-            *lock(&self.caddy) = caddy.pid();
+            let mut caddy = ServingCaddy::start().await?;
             let mut routes = self.front.routes.subscribe();
             loader.forget_caddy();
             self.update(&mut loader).await.context("Caddy has refused its configuration")?;
@@ -125,9 +117,10 @@ impl FrontSupervisor<'_> {
             let mut has_failed = false;
             loop {
                 tokio::select! {
-                    // The signal may have reached Caddy too.
-                    biased;
-                    _ = stop.recv() => return caddy.stop().await,
+                    _ = stop.recv() => {
+                        let grace = Duration::from_millis(routes.borrow().instance.grace.0);
+                        return stop_serving(caddy, &self.front.open_requests, self.ports, grace).await;
+                    }
                     status = caddy.wait() => bail!("Caddy has ended with {}", status?),
                     () = self.await_refusing(true) => break,
                     _ = routes.changed() => {}
@@ -136,7 +129,6 @@ impl FrontSupervisor<'_> {
                 has_failed = self.update(&mut loader).await.is_err();
             }
             self.front.is_paused.store(true, Ordering::Relaxed);
-            *lock(&self.caddy) = None;
             caddy.kill().await?;
             log("refusing connections, because the routes are stale and services cannot be reached");
             tokio::select! {
@@ -152,7 +144,6 @@ impl FrontSupervisor<'_> {
     }
 
     async fn update(&self, loader: &mut CaddyLoader) -> anyhow::Result<()> {
-        lock(&self.counter).set_routes(&self.front.routes.borrow());
         let outcome = loader.update(self.front).await;
         let mut problems = loader.list_problems();
         if let Err(error) = &outcome {
@@ -168,11 +159,11 @@ impl FrontSupervisor<'_> {
             problems.insert(0, FrontProblem::Refusing);
         }
         problems.extend(self.certificates.list_problems());
-        let counts = lock(&self.counter).read_counts();
+        let counts = self.front.counter.read_counts();
         FrontStatus { release: env!("CARGO_PKG_VERSION").to_owned(), problems, counts }
     }
 
-    /// Writes on another thread, because a slow disk must not delay the gate.
+    /// Writes on another thread, because a slow disk must not delay the hop.
     async fn keep_reporting(&self) {
         let mut written = None;
         loop {

@@ -23,6 +23,7 @@ pub mod folder_cursor;
 pub mod folder_proof;
 pub mod free_ports;
 pub mod hardware_id;
+pub mod held_port;
 pub mod host_tls;
 pub mod http_request;
 pub mod inherited;

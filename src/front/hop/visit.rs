@@ -1,0 +1,139 @@
+//! What is known of one request. It is counted and logged when it is dropped, so also if its visitor leaves.
+
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hyper::header::{AUTHORIZATION, COOKIE, HOST, HeaderValue, USER_AGENT};
+use hyper::{Method, Request, StatusCode, Uri};
+use quorate_host::system::wall_now;
+use quorate_model::front::FrontEndpoint;
+use quorate_model::ids::ServiceName;
+use tokio::time::Instant;
+use tokio_util::sync::WaitForCancellationFutureOwned;
+
+use crate::access_log::AccessEntry;
+use crate::counting::{AnswerSource, RequestOutcome};
+use crate::open_requests::OpenRequest;
+use crate::shared::SharedFront;
+
+/// How the nodes' own probes name themselves.
+const PROBE_AGENT: &str = "quorate-probe";
+
+pub(super) struct Visit {
+    pub(super) front: Arc<SharedFront>,
+    pub(super) began: Instant,
+    pub(super) uri: Uri,
+    pub(super) is_probe: bool,
+    /// A request that belongs to no service is neither counted nor logged.
+    pub(super) service: Option<ServiceName>,
+    pub(super) instance: Option<Arc<FrontEndpoint>>,
+    visitor: Option<IpAddr>,
+    method: Method,
+    host: Option<HeaderValue>,
+    answer: Option<(StatusCode, AnswerSource)>,
+    /// Set if the response time ends before the body does.
+    response_time: Option<Duration>,
+    bytes: u64,
+    is_broken: bool,
+    /// `None` for a stream, for whose end a stopping front does not wait.
+    open: Option<OpenRequest>,
+    cut_short: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+}
+
+impl Visit {
+    pub(super) fn begin<B>(front: Arc<SharedFront>, request: &Request<B>, visitor: Option<IpAddr>) -> Self {
+        Self {
+            open: Some(front.open_requests.add()),
+            front,
+            began: Instant::now(),
+            uri: request.uri().clone(),
+            is_probe: is_probe(request),
+            service: None,
+            instance: None,
+            visitor,
+            method: request.method().clone(),
+            host: request.headers().get(HOST).cloned(),
+            answer: None,
+            response_time: None,
+            bytes: 0,
+            is_broken: false,
+            cut_short: None,
+        }
+    }
+
+    pub(super) fn set_answer(&mut self, status: StatusCode, source: AnswerSource) {
+        self.answer = Some((status, source));
+    }
+
+    pub(super) fn end_response_time(&mut self) {
+        self.response_time = Some(self.began.elapsed());
+    }
+
+    pub(super) fn add_bytes(&mut self, bytes: u64) {
+        self.bytes += bytes;
+    }
+
+    pub(super) fn mark_broken(&mut self) {
+        self.is_broken = true;
+    }
+
+    /// For a WebSocket or an event stream.
+    pub(super) fn mark_stream(&mut self) {
+        self.open = None;
+        self.cut_short = None;
+    }
+
+    pub(super) fn is_stream(&self) -> bool {
+        self.open.is_none()
+    }
+
+    /// Ready once a stopping front no longer waits for this request.
+    pub(super) fn poll_cut_short(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Self { front, open, cut_short, .. } = self;
+        let token = open.as_ref().map_or(&front.open_requests.closing, OpenRequest::cut_short);
+        cut_short.get_or_insert_with(|| Box::pin(token.clone().cancelled_owned())).as_mut().poll(context)
+    }
+
+    fn find_outcome(&self) -> RequestOutcome {
+        match self.answer {
+            None => RequestOutcome::Abandoned,
+            Some(_) if self.is_stream() => RequestOutcome::Stream,
+            // A gRPC stream breaks with every release of its server.
+            Some(_) if self.is_broken && self.response_time.is_none() => RequestOutcome::BrokenOff,
+            Some((status, source)) => RequestOutcome::Answered(status, source),
+        }
+    }
+}
+
+/// Anybody can send a probe's name, and a probe is neither logged nor stopped by maintenance. So it may only read anonymously.
+fn is_probe<B>(request: &Request<B>) -> bool {
+    let headers = request.headers();
+    headers.get(USER_AGENT).is_some_and(|agent| agent == PROBE_AGENT)
+        && request.method() == Method::GET
+        && [COOKIE, AUTHORIZATION].iter().all(|name| !headers.contains_key(name))
+}
+
+impl Drop for Visit {
+    fn drop(&mut self) {
+        let Some(service) = self.service.as_ref().filter(|_| !self.is_probe) else { return };
+        let took = self.began.elapsed();
+        let ended = wall_now();
+        self.front.counter.count(service, self.find_outcome(), self.response_time.unwrap_or(took), ended);
+        let host = self.host.as_ref().and_then(|host| host.to_str().ok());
+        let entry = AccessEntry {
+            ended,
+            visitor: self.visitor,
+            method: self.method.as_str(),
+            host: host.or(self.uri.host()).unwrap_or_default(),
+            path: self.uri.path(),
+            status: self.answer.map(|(status, _)| status.as_u16()),
+            bytes: self.bytes,
+            took,
+            instance: self.instance.as_deref(),
+        };
+        self.front.access_log.record(service, &entry);
+    }
+}
