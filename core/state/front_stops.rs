@@ -1,12 +1,14 @@
-//! Delays a planned stop until the fronts send the instance no more requests.
+//! Delays a planned stop until the fronts send the instance no more requests, and says when a front itself is replaced.
 //!
 //! Each front withdraws an endpoint when its node applies the stop order. Nobody waits for an acknowledgement, because a
 //! front that hangs must not hold up a drain.
 
 use std::collections::BTreeMap;
 
-use quorate_model::ids::{ServiceName, Version};
+use quorate_model::front::{HTTP_PORT, HTTPS_PORT};
+use quorate_model::ids::{NodeId, ServiceName, SlotId, Version};
 use quorate_model::routes::HOST_LABEL;
+use quorate_model::spec::{ServiceSpec, Workload};
 use quorate_model::units::Millis;
 
 use crate::{ServiceRecord, State};
@@ -16,7 +18,37 @@ const ROUTED_LINGER: Millis = Millis(2_000);
 /// An application needs its database to finish its last requests.
 const BACKING_LINGER: Millis = Millis(1_000);
 
+/// What a front passes on to its successor on the same node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FrontHandover {
+    /// For HTTP and for HTTPS.
+    pub ports: [u16; 2],
+    pub account: Option<String>,
+}
+
+impl FrontHandover {
+    fn of(spec: &ServiceSpec) -> Option<Self> {
+        let Workload::Process(process) = &spec.workload else { return None };
+        let ports = spec.ports_by_name(&[]);
+        let find = |name| ports.get(name).copied().filter(|port| *port > 0);
+        Some(Self { ports: [find(HTTP_PORT)?, find(HTTPS_PORT)?], account: process.user.clone() })
+    }
+}
+
 impl State {
+    /// `None` unless this slot is a front that stops only to start again on this node. A host that its front leaves has
+    /// to refuse connections, so that visitors try another.
+    pub fn find_front_handover(&self, slot: &SlotId, node: &NodeId) -> Option<FrontHandover> {
+        let service = self.services.get(&slot.service).filter(|service| service.spec.front.is_some())?;
+        let claim =
+            self.slots.get(slot)?.claims.iter().find(|claim| claim.node == *node && claim.stop.is_some())?;
+        let stays =
+            self.nodes.get(node).is_some_and(|record| !record.cordoned && record.shutdown_phase().is_none());
+        let is_replaced = self.is_slot_wanted(slot) && self.running_rollout(&slot.service).is_some();
+        let handover = FrontHandover::of(&service.spec).filter(|_| stays && is_replaced)?;
+        (FrontHandover::of(service.spec_of(claim.version))? == handover).then_some(handover)
+    }
+
     /// The replicated databases and the servers of its own group that a service starts after, directly or through others.
     pub fn list_backing_services<'a>(&'a self, service: &'a ServiceRecord) -> Vec<&'a ServiceRecord> {
         let group = &service.spec.group;

@@ -187,14 +187,6 @@ pub(super) fn note_on_kept_front(state: &State, specs: &[Arc<ServiceSpec>]) -> O
     ))
 }
 
-/// The old front has to give up its ports before the new one can open them.
-fn note_on_converted_front(state: &State, spec: &ServiceSpec) -> Option<String> {
-    let name = &spec.name;
-    (spec.front.is_some() && state.services.get(name)?.spec.is_outdated_front()).then(|| {
-        format!("converting {name} restarts it, so each of its hosts refuses connections for about a second")
-    })
-}
-
 /// Returns a single command if the cluster's feature level and the entry size allow it, and otherwise one per service.
 pub(super) fn deploy_commands(
     state: &State,
@@ -439,8 +431,7 @@ pub(super) fn list_notes(state: &State, specs: &[Arc<ServiceSpec>]) -> DeployNot
         },
     );
     let growth = specs.iter().filter_map(|spec| state.note_on_growth(spec));
-    let fronts = specs.iter().filter_map(|spec| note_on_converted_front(state, spec));
-    let all = state.notes_on_services(specs).into_iter().chain(times).chain(growth).chain(fronts).collect();
+    let all = state.notes_on_services(specs).into_iter().chain(times).chain(growth).collect();
     DeployNotes { all, informing }
 }
 

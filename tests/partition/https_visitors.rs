@@ -22,7 +22,7 @@ const USERS: &str = "ann:$2b$04$YQD6U1gJq21Naxzi8wbzkuZzQAZBryWMgKs/BUBQdu.kvvVR
 const REFUSED: &str = "000 exit 7";
 const TIMED_OUT: &str = "000 exit 28";
 
-fn start_site() -> (Cluster, Authority) {
+pub(super) fn start_site() -> (Cluster, Authority) {
     let cluster = form_cluster();
     let authority = start_authority(&cluster.lab, cluster.dir.path(), LONG_LIFETIME);
     fs::write(cluster.dir.path().join("root.pem"), &authority.root).unwrap();
@@ -50,7 +50,7 @@ fn describe_application(cluster: &Cluster, name: &str, route: &Value) -> String 
 }
 
 /// Sends one request to a host's front. Returns the status, unless the arguments have their own `-w`.
-fn ask(cluster: &Cluster, at: usize, arguments: &str) -> String {
+pub(super) fn ask(cluster: &Cluster, at: usize, arguments: &str) -> String {
     let options = "-s -m 30 --noproxy '*' --cacert root.pem -o page -w '%{http_code}'";
     let host = address(at, 0);
     cluster
@@ -58,7 +58,7 @@ fn ask(cluster: &Cluster, at: usize, arguments: &str) -> String {
 }
 
 #[track_caller]
-fn await_answer(cluster: &Cluster, at: usize, arguments: &str, wanted: &str) {
+pub(super) fn await_answer(cluster: &Cluster, at: usize, arguments: &str, wanted: &str) {
     await_some(&format!("{arguments} gets {wanted}"), || {
         let answer = ask(cluster, at, arguments);
         if answer == wanted { Ok(()) } else { Err(answer) }
@@ -192,10 +192,6 @@ fn a_front_of_release_0_12_is_converted_with_its_certificates() {
     cluster.await_output(0, &["why", "front"], "outdated");
     let orders = authority.count_orders();
 
-    let recipe = cluster.dir.path().join("front.yaml");
-    fs::write(&recipe, print_front(&cluster, &[])).unwrap();
-    let plan = ["deploy", "--dry-run", "-f", recipe.to_str().unwrap()];
-    cluster.await_output(0, &plan, "refuses connections for about a second");
     deploy_text(&cluster, &print_front(&cluster, &[]));
     assert!(!cluster.await_output(0, &["why", "front"], "front").contains("outdated"));
     // The issuer orders in turn, so it would have replaced the first certificate before this one.

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::deleted_store::DeletedDataStore;
+use crate::context::front_ports::FrontPorts;
 use crate::context::standby_work::{StandbySlot, StandbyWork};
 use crate::context::supply_board::SupplyBoard;
 use crate::context::traffic_board::TrafficBoard;
@@ -55,6 +56,7 @@ pub(crate) struct LocalWork {
     pub(crate) units: Mutex<Arc<UnitSurvey>>,
     pub(crate) usage: Mutex<NodeUsage>,
     pub(crate) traffic: TrafficBoard,
+    pub(crate) front_ports: FrontPorts,
     pub(crate) trends: TrendBoard,
     pub(crate) transfers: Mutex<BTreeMap<OperationId, TransferReport>>,
     pub(crate) staged_manifests: StagedManifests,
@@ -92,6 +94,7 @@ impl LocalWork {
             units: Mutex::default(),
             usage: Mutex::default(),
             traffic: TrafficBoard::default(),
+            front_ports: FrontPorts::default(),
             transfers: Mutex::new(leftover_transfers),
             staged_manifests: Mutex::default(),
             incoming_machines: Mutex::default(),

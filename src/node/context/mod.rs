@@ -12,6 +12,7 @@
 
 pub(super) mod deleted_store;
 pub(super) mod disks;
+mod front_ports;
 pub(super) mod leader_queue;
 pub(super) mod leadership;
 pub(super) mod leases;

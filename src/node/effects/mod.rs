@@ -148,6 +148,10 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             if linger.0 > 0 {
                 tokio::time::sleep(Duration::from_millis(linger.0)).await;
             }
+            let handover = context.applied_state().find_front_handover(&stop.slot, context.node_id());
+            if let Some(handover) = handover {
+                local_work.front_ports.hold(&stop.slot, handover, Duration::from_millis(stop.grace.0)).await;
+            }
             instances()?.stop_instance(stop).await
         }
         Effect::OrderMember(order) => {

@@ -36,6 +36,8 @@ pub(crate) fn list_process_lacks(
         let version = spec.database.as_ref().and_then(|_| find_server_version(&spec.name));
         let need = match find_missing_software(spec, version) {
             Some(missing) => missing.need,
+            // Between a front and its successor, the node holds their ports.
+            None if spec.front.is_some() && state.running_rollout(&spec.name).is_some() => return None,
             None if state.standbys.contains_key(slot) => ProcessNeed::Port(find_taken_port(spec)?),
             None => return None,
         };

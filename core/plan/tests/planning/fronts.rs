@@ -121,6 +121,29 @@ fn the_new_recipe_converts_a_front_only_after_the_upgrade_is_final() {
 }
 
 #[test]
+fn a_front_hands_its_ports_over_in_a_restart_but_not_when_it_is_stopped() {
+    let service = slot("front/0").service;
+    let restart = Command::Restart { service: service.clone() };
+    for (command, expected) in
+        [(restart, Some([80, 443])), (Command::StopService { service: service.clone() }, None)]
+    {
+        let (mut world, _) = start_shop();
+        world.ask(command);
+        let mut stops = BTreeSet::new();
+        for _ in 0..20 {
+            world.step();
+            for (slot, claim) in world.state.claims_of(&service) {
+                let ports = world.state.find_front_handover(slot, &claim.node).map(|handover| handover.ports);
+                assert_eq!(ports, expected.filter(|_| claim.stop.is_some()));
+                stops.extend(claim.stop.as_ref().map(|_| claim.node.clone()));
+            }
+            world.obey();
+        }
+        assert!(!stops.is_empty());
+    }
+}
+
+#[test]
 fn a_front_does_not_slow_a_release_that_starts_first() {
     let (mut world, _) = start_shop();
     let file = "name: blog\nlabels: {host: b.example}\nexclusive: false\nspec: {command: [a], port: auto}\n\

@@ -57,6 +57,7 @@ pub(crate) async fn write_first_routes(
     let mut writer = RouteWriter::resume(context.clone(), start.clone()).await;
     let folder = writer.folder.clone();
     spawn_blocking(move || remove_status(&folder)).await??;
+    context.local_work.front_ports.announce_start(&start.id.slot);
     writer.update_routes().await.map(drop)
 }
 
@@ -170,7 +171,7 @@ impl RouteWriter {
             listen: choose_listen_address(&self.start.host, self.context.local_address).to_string(),
             ports: spec.ports_by_name(&[]),
             grace: spec.stop.grace,
-            inherits_ports: false,
+            inherits_ports: self.context.local_work.front_ports.is_held(&self.start.id.slot),
         };
         routes.pair = self.pair.clone();
         let mut problems = Vec::new();
