@@ -55,7 +55,7 @@ update: {order: start_first, healthy_for: 1s}
 stop: {linger: 4s}
 "#;
 
-fn trust_only(root: &str) -> Arc<ClientConfig> {
+pub(super) fn trust_only(root: &str) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(root.as_bytes()).unwrap()).unwrap();
     let builder = quorate_host::host_tls::config_builder().unwrap();
@@ -131,7 +131,7 @@ fn send_requests(tally: &Weak<Mutex<HttpsTally>>, client: &Arc<ClientConfig>, si
 }
 
 #[track_caller]
-fn carry_out(cluster: &Cluster, at: usize, arguments: &[&str]) {
+pub(super) fn carry_out(cluster: &Cluster, at: usize, arguments: &[&str]) {
     let output = cluster.run(at, &[arguments, &["--wait", "--timeout", "120s"]].concat());
     assert!(output.status.success(), "{arguments:?}: {output:?}");
 }

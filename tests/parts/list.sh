@@ -52,7 +52,7 @@ declare -A TESTS_OF=(
   # A test that needs one of these two has the program's name in its own, or is named here.
   [haproxy]='^hosts::|^(cluster|partition)::.*haproxy'
   [nginx]='^(cluster|partition)::.*nginx|^partition::floating::'
-  [caddy]='^hosts::tutorial::thirteen|^partition::https(_visitors)?::'
+  [caddy]='^hosts::tutorial::thirteen|^partition::https(_traffic|_visitors)?::'
   # Only `quorate bench` and tests/long.sh compare with etcd.
   [etcd]=''
   # Only tests/figures.sh needs these three.

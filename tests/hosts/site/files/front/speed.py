@@ -8,7 +8,7 @@ from typing import NamedTuple
 from bed import FOLDER, find_host, owner, publish, report, resolve_to
 from hosts import SHARED_ON_HOST, Failure, await_true, say, type_on
 
-MIN_SHARE = 0.7
+MIN_SHARE = 0.8
 ROUNDS = 5
 SECONDS = 4
 CONNECTIONS = 32
