@@ -41,7 +41,7 @@ fn describe_echo(cluster: &Cluster, name: &str, release: u32) -> String {
         "name": name,
         "labels": {"host": format!("{name}.example")},
         "route": if name == "packed" { json!({"caddy": "encode gzip"}) } else { json!({}) },
-        "spec": {"command": ["python3", folder.join("echo.py"), name, folder], "port": "auto", "env": {"RELEASE": release.to_string()}},
+        "spec": {"command": ["python3", folder.join("echo.py"), name, folder], "port": "auto", "environment": {"RELEASE": release.to_string()}},
         "health": {"tcp": {}, "min_uptime": "1s"},
         "update": {"healthy_for": "1s"},
     });

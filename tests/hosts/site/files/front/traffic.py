@@ -34,7 +34,7 @@ def describe_echo(name: str, release: int = 0) -> dict[str, Any]:
         "spec": {
             "command": ["/usr/bin/python3", f"{SHARED_ON_HOST}/front/echo.py", name, SHARED_ON_HOST],
             "port": "auto",
-            "env": {"RELEASE": str(release)},
+            "environment": {"RELEASE": str(release)},
         },
         "health": {"http": {"path": "/"}, "min_uptime": "1s"},
         "update": {"healthy_for": "1s"},
