@@ -125,7 +125,14 @@ mod tests {
     use crate::LogNote;
 
     fn answer(offset: u64, text: &str, notes: Vec<LogNote>) -> LogsResponse {
-        LogsResponse { slot: "web/0".into(), node: "n1".into(), chunk: text.to_owned().into(), offset, notes }
+        LogsResponse {
+            slot: "web/0".into(),
+            node: "n1".into(),
+            chunk: text.to_owned().into(),
+            offset,
+            notes,
+            ..LogsResponse::default()
+        }
     }
 
     fn note(offset: u64, at_ms: u64, after: Option<&str>) -> LogNote {

@@ -21,10 +21,10 @@ const EXPIRING_PART: u64 = 6;
 /// A report travels in every heartbeat, so it has only this many names.
 const MAX_REPORTED_NAMES: usize = 8;
 
-/// The names that a service answers for as a whole, without those of which it has only a path.
+/// The names that a service answers for as a whole, without wildcards and those of which it has only a path.
 pub fn list_host_names(labels: &BTreeMap<String, String>) -> BTreeSet<String> {
     let routes = list_routes(labels).into_iter().filter(|route| route.has_name() && route.path.is_empty());
-    routes.map(|route| route.host).collect()
+    routes.filter(|route| !route.is_wildcard()).map(|route| route.host).collect()
 }
 
 /// The span in which a certificate is valid.
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn only_names_need_a_certificate() {
-        let label = "Shop.example, www.shop.example *,10.0.0.5 dot.example. a/b shop.example";
+        let label = "Shop.example, www.shop.example *,10.0.0.5 dot.example. a/b shop.example *.b.example";
         let names = list_host_names(&BTreeMap::from([("host".to_owned(), label.to_owned())]));
         assert_eq!(Vec::from_iter(names), ["shop.example", "www.shop.example"]);
     }

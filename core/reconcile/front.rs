@@ -11,7 +11,7 @@ use quorate_model::front::{
 use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::names::BackendStanding;
 use quorate_model::observation::{Health, InstancePhase, Observed};
-use quorate_model::routes::{Route, list_routes};
+use quorate_model::routes::{Route, choose_sample_name};
 use quorate_model::units::{BootMs, Millis};
 use quorate_state::catalogue::Catalogue;
 use quorate_state::{Claim, ServiceRecord, State, find_address};
@@ -62,7 +62,7 @@ impl FrontRouter {
         for (name, service) in
             input.state.services.iter().filter(|(_, service)| !service.is_job() && !service.deleting)
         {
-            let mut routes = list_routes(&input.state.labels_for_fronts(&service.spec));
+            let mut routes = input.state.list_routes(&input.state.labels_for_fronts(&service.spec));
             routes.retain(|route| taken.insert(route.clone()));
             if routes.is_empty() {
                 continue;
@@ -100,9 +100,10 @@ impl FrontRouter {
             if is_checked || proven.contains(&endpoint) || input.answered.contains(&endpoint) {
                 routed.endpoints.push(endpoint);
             } else {
-                let named = routed.routes.iter().find(|route| route.host != "*");
+                let named = routed.routes.iter().filter(|route| route.host != "*");
+                let best = named.min_by_key(|route| route.is_wildcard());
                 self.unproven
-                    .insert(endpoint, named.map_or("localhost", |route| route.host.as_str()).to_owned());
+                    .insert(endpoint, choose_sample_name(best.map_or("localhost", |route| &route.host)));
             }
         }
         if routed.endpoints.is_empty() {
@@ -157,6 +158,9 @@ fn apply_policy(service: &ServiceRecord, routes: &BTreeSet<Route>) -> RoutedServ
     let mut routed = RoutedService {
         basic_auth: policy.basic_auth.as_ref().map(|_| Vec::new()),
         caddy_lines: policy.caddy.clone(),
+        timeout: policy.timeout,
+        maintenance_page: policy.maintenance_page.clone(),
+        is_in_maintenance: policy.maintenance,
         ..RoutedService::default()
     };
     for route in routes {

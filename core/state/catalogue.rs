@@ -8,7 +8,7 @@ use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::names::BackendStanding;
 use quorate_model::observation::{Health, InstancePhase, Observed};
 use quorate_model::primary::MemberProblemKind;
-use quorate_model::routes::{Route, list_routes};
+use quorate_model::routes::Route;
 use quorate_model::session::SessionRecord;
 use quorate_model::spec::{ServiceSpec, Workload};
 use quorate_model::units::Millis;
@@ -86,7 +86,7 @@ pub fn list_names(state: &State) -> impl Iterator<Item = &ServiceName> {
 /// The host names of all services, which a front needs certificates for.
 pub fn list_hosts(state: &State) -> BTreeSet<String> {
     let deployed = state.services.values().filter(|service| !service.is_job());
-    let routes = deployed.flat_map(|service| list_routes(&service.spec.labels));
+    let routes = deployed.flat_map(|service| state.list_routes(&service.spec.labels));
     routes.filter(Route::has_name).map(|route| route.host).collect()
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::observation::Observed;
 use quorate_model::probes::{Entrance, EntranceKind};
-use quorate_model::routes::{Route, list_routes};
+use quorate_model::routes::{Route, choose_sample_name};
 use quorate_model::spec::{HealthProbe, ServiceSpec, Transport, Workload};
 
 use crate::catalogue::{Catalogue, ServiceEndpoint};
@@ -165,12 +165,18 @@ impl<'a> EntranceFinder<'a> {
                 add(kind, node, host, https.copied().unwrap_or(endpoint.port));
             }
         }
-        let named = Vec::from_iter(list_routes(&spec.labels).into_iter().filter(Route::has_name));
+        let mut named =
+            Vec::from_iter(self.state.list_routes(&spec.labels).into_iter().filter(Route::has_name));
+        // An application may fail on a name that it does not know, so a wildcard is only the last resort.
+        if !named.iter().all(Route::is_wildcard) {
+            named.retain(|route| !route.is_wildcard());
+        }
         let routes = named.iter().flat_map(|route| self.fronts.iter().map(move |front| (route, front)));
         for (route, (front, at)) in routes.filter(|_| !endpoints.is_empty()).take(MAX_ROUTES_PER_SERVICE) {
             let Some(node) = &at.node else { continue };
             let path = choose_page(spec, route);
-            let kind = EntranceKind::Route { front: (*front).clone(), name: route.host.clone(), path };
+            let kind =
+                EntranceKind::Route { front: (*front).clone(), name: choose_sample_name(&route.host), path };
             add(kind, node, at.host.clone(), at.port);
         }
         entrances

@@ -31,6 +31,7 @@ mod fault_tolerance;
 mod file_canary;
 mod former_services;
 mod front_change;
+mod front_notes;
 mod front_stops;
 mod growth;
 mod holds;

@@ -53,6 +53,7 @@ impl State {
                     format!("{} takes the host {route} over from {}", spec.name, other.name)
                 })
             }))
+            .chain(self.notes_on_proxies(&specs))
             .chain(specs.iter().filter_map(|spec| self.note_on_first_volume(spec)))
             .chain(specs.iter().filter_map(|spec| self.note_on_lone_replica(spec)))
             .collect()

@@ -6,6 +6,7 @@ use quorate_model::certificates::{CertificateState, CertificatesReport, NameCert
 use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::job::format_utc;
 use quorate_model::observation::Health;
+use quorate_model::routes::is_wildcard;
 use quorate_state::ServiceRecord;
 use quorate_state::event::Severity;
 
@@ -40,7 +41,7 @@ fn find_absent_issuer(
     record: &ServiceRecord,
     reports: &[&CertificatesReport],
 ) -> Option<ServiceName> {
-    let worst = reports.first()?.worst.first()?.state;
+    let worst = reports.first()?.worst.first().filter(|worst| !is_wildcard(&worst.name))?.state;
     let best = reports.last()?.worst.first()?.state;
     // The issuer of a new front starts after it, so a wait that all instances share is no trouble yet.
     let is_needed = worst.is_trouble() || (worst == CertificateState::Awaited && best > worst);
@@ -105,6 +106,12 @@ pub(super) fn add_to_explanation(
         let what = "each host copies the certificates that it lacks".to_owned();
         let condition = format!("{issuer} is healthy; see: quorate why {issuer}");
         why.next.push(NextStepView { what, when_ms: None, condition: Some(condition.into()) });
+    } else if let Some(worst) =
+        report.worst.first().filter(|it| it.state.is_trouble() && is_wildcard(&it.name))
+    {
+        let condition = "you store a valid certificate for it as a secret that `quorate recipe caddy --certificate` names";
+        let what = format!("{} gets its certificate", worst.name);
+        why.next.push(NextStepView { what, when_ms: None, condition: Some(condition.to_owned().into()) });
     } else if report.troubled > 0 {
         let name = &record.spec.name;
         let issuer = record.spec.labels.get(PAIR_LABEL).map_or(name.as_str(), String::as_str);

@@ -4,18 +4,27 @@ use std::sync::Arc;
 
 use quorate_model::front::FrontProblem;
 use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::level::FeatureLevel;
 use quorate_model::observation::InstanceNote;
+use quorate_model::routes::list_wildcards;
 use quorate_model::spec::ServiceSpec;
+use quorate_state::event::Severity;
 use quorate_state::{Act, Advice, advise};
 
 use crate::context::ViewContext;
 use crate::data_model::DataView;
 use crate::model::{InstanceView, NextStepView, ServiceView};
 use crate::problem::{Problem, ProblemKind};
+use crate::words::VerdictWord;
 
 /// True if the service's row may change while its own instances and record do not.
 pub(super) fn depends_on_fronts(spec: &ServiceSpec) -> bool {
-    spec.health.certificate_port.is_some() || !spec.route.is_empty()
+    spec.health.certificate_port.is_some() || asks_more_of_fronts(spec)
+}
+
+/// True if not every proxy can serve the service as its file asks.
+fn asks_more_of_fronts(spec: &ServiceSpec) -> bool {
+    !spec.route.is_empty() || !list_wildcards(&spec.labels).is_empty()
 }
 
 /// Each problem once, with the nodes that report it.
@@ -70,7 +79,7 @@ pub(super) fn list_front_problems(
                 .with_remedy(remedy),
         );
     }
-    if !row.spec.route.is_empty() && !row.stopped {
+    if asks_more_of_fronts(&row.spec) && !row.stopped {
         problems.extend(list_route_problems(ctx, row));
     }
     problems
@@ -91,15 +100,32 @@ fn list_route_problems(ctx: &ViewContext<'_>, row: &ServiceView) -> Vec<Problem>
                     FrontProblem::BadLogins { service, .. } if *service == row.name => {
                         "store the secret with a line USER:HASH for each user; `caddy hash-password` prints a hash"
                     }
+                    FrontProblem::OtherRelease { release }
+                        if FeatureLevel::of_release(release) < FeatureLevel::V0_14 =>
+                    {
+                        if let Some(effect) =
+                            describe_old_process(ctx, &row.spec).filter(|_| front.spec.serves_visitors())
+                        {
+                            add(
+                                format!("{name} still runs release {release}, so it {effect}"),
+                                format!("run: quorate restart {name}"),
+                            );
+                        }
+                        continue;
+                    }
                     _ => continue,
                 };
                 add(problem.to_string(), remedy.to_owned());
             }
         // The templates of an issuer read the label too, but it has no fixed port for visitors.
         } else if front.spec.routes_by_template() && front.spec.find_offered_port() != Some(0) {
-            let cause = match row.spec.route.basic_auth {
-                Some(_) => format!("{name} cannot ask for a password, so it does not serve this service"),
-                None => format!("{name} ignores the keys redirect_www and caddy"),
+            let cause = match row.spec.route.find_restriction() {
+                Some(key) => format!("{name} cannot apply {key}, so it does not serve this service"),
+                None if !row.spec.route.is_empty() => format!("{name} ignores the keys under route"),
+                None if front.spec.is_outdated_front() && ctx.state.level >= FeatureLevel::V0_14 => {
+                    format!("{name} does not serve a wildcard")
+                }
+                None => continue,
             };
             let remedy = match front.spec.is_outdated_front() {
                 true => describe_conversion(&front.spec),
@@ -109,6 +135,34 @@ fn list_route_problems(ctx: &ViewContext<'_>, row: &ServiceView) -> Vec<Problem>
         }
     }
     problems
+}
+
+fn describe_old_process(ctx: &ViewContext<'_>, spec: &ServiceSpec) -> Option<&'static str> {
+    (ctx.state.level >= FeatureLevel::V0_14).then(|| spec.describe_front_of_0_13()).flatten()
+}
+
+/// An operator has asked for it, so it is no problem. But the service must not read as simply healthy.
+pub(super) fn add_maintenance(row: &mut ServiceView) {
+    if !row.spec.route.maintenance || row.verdict.word == VerdictWord::Deleting {
+        return;
+    }
+    let verdict = &mut row.verdict;
+    let clause = "in maintenance, so its visitors get 503";
+    if verdict.word == VerdictWord::Healthy {
+        verdict.word = VerdictWord::Maintenance;
+        verdict.sentence = format!("{clause}; {}", verdict.sentence);
+    } else {
+        verdict.sentence = format!("{}; it is {clause}", verdict.sentence);
+    }
+    verdict.level = verdict.level.max(Severity::Notice);
+    let why = Arc::make_mut(&mut row.why);
+    why.verdict = format!("{}: {}", row.name, verdict.sentence);
+    let condition = "you deploy it without the key maintenance".to_owned();
+    why.next.push(NextStepView {
+        what: "visitors reach it again".to_owned(),
+        when_ms: None,
+        condition: Some(condition.into()),
+    });
 }
 
 /// Such a front works, so its verdict keeps its word and level.

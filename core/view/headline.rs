@@ -134,6 +134,7 @@ pub(super) fn build_headline(
     parts.push(nodes_part(ctx, view, &of(Section::Nodes)));
     parts.extend(word_problems(&of(Section::Others)));
     parts.push(services_part(view, &of(Section::Services), totals));
+    parts.extend(maintenance_part(totals));
     parts.extend(jobs_part(view, &of(Section::Jobs)));
     parts.extend(word_problems(&of(Section::Backups)));
     parts.extend(word_problems(&of(Section::Operations)));
@@ -356,6 +357,18 @@ fn failed_deploy_part(view: &ClusterView, totals: &ServiceTotals) -> Option<Head
         }
     };
     Some(HeadlinePart::new(Severity::Notice, describe_failed_deploy(newest)? + &more))
+}
+
+fn maintenance_part(totals: &ServiceTotals) -> Option<HeadlinePart> {
+    let first = totals.in_maintenance.first()?;
+    let sentence = match totals.in_maintenance.len() - 1 {
+        0 => format!("{first} is in maintenance"),
+        more => format!(
+            "{first} and {} are in maintenance",
+            format_count(more, "other service", "other services")
+        ),
+    };
+    Some(HeadlinePart::new(Severity::Notice, sentence))
 }
 
 fn jobs_part(view: &ClusterView, troubled: &[&Problem]) -> Option<HeadlinePart> {

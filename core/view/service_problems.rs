@@ -33,6 +33,7 @@ pub(super) fn add_problems(
     data: &[Arc<DataView>],
 ) {
     crate::fronts::add_outdated_front(ctx, row);
+    crate::fronts::add_maintenance(row);
     if !ctx.can_decide() {
         return;
     }

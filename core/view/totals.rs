@@ -57,6 +57,7 @@ pub(super) struct ServiceTotals {
     pub troubled: BTreeSet<ServiceName>,
     /// The services whose last deploy failed and was rolled back.
     pub rolled_back: BTreeSet<ServiceName>,
+    pub in_maintenance: BTreeSet<ServiceName>,
 }
 
 impl ServiceTotals {
@@ -68,6 +69,7 @@ impl ServiceTotals {
             self.healthy -= counts.healthy;
             self.troubled.remove(&old.name);
             self.rolled_back.remove(&old.name);
+            self.in_maintenance.remove(&old.name);
         }
         if let Some(new) = new {
             let counts = new.count_for_totals();
@@ -75,6 +77,7 @@ impl ServiceTotals {
             self.wanted += counts.wanted;
             self.healthy += counts.healthy;
             self.rolled_back.extend(describe_failed_deploy(new).map(|_| new.name.clone()));
+            self.in_maintenance.extend(new.spec.route.maintenance.then(|| new.name.clone()));
             if new.verdict.level >= Severity::Warning {
                 self.troubled.insert(new.name.clone());
             }

@@ -76,7 +76,7 @@ words! {
         // Of a service.
         Starting = "starting", RollingOut = "rolling out", Reduced = "reduced", Stopped = "stopped", Held = "held",
         Misplaced = "misplaced", Unhealthy = "unhealthy", Unconfirmed = "unconfirmed", Unknown = "unknown",
-        Switching = "switching", NoWrites = "no writes", NoPrimary = "no primary",
+        Switching = "switching", NoWrites = "no writes", NoPrimary = "no primary", Maintenance = "maintenance",
         // Of a job.
         Running = "running", Scheduled = "scheduled", Idle = "idle", Paused = "paused", Blocked = "blocked",
         Late = "late", Overdue = "overdue", Ahead = "ahead",

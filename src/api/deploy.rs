@@ -287,6 +287,7 @@ async fn deploy_services(
                     .notes
                     .extend(note_on_untraced_copies(&specs, || node_api.list_untraced_nodes(&state)));
                 response.notes.extend(env_notes::notes_on_deploy(node_api, &state, &specs).await);
+                response.notes.extend(crate::front_notes::notes_on_deploy(node_api, &state, &specs).await);
                 if specs.iter().any(|spec| spec.job.is_some() && spec.group.is_some())
                     && let Ok(after) = node_api.read_linearizable(read::READ_TIMEOUT).await
                 {

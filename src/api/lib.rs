@@ -20,6 +20,7 @@ mod configs;
 mod data;
 mod deploy;
 mod env_notes;
+mod front_notes;
 mod gossip;
 mod history;
 mod jobs;

@@ -28,6 +28,24 @@ pub(super) fn find_slot(state: &State, text: &str) -> Result<SlotId, ApiError> {
     Ok(state.replica_slots(service).next().unwrap_or_else(|| state.first_replica(service)))
 }
 
+/// The service whose access log a client asks this instance for, if it names one.
+pub(super) fn find_access_log(
+    state: &State,
+    front: &SlotId,
+    text: &str,
+) -> Result<Option<ServiceName>, ApiError> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    if !state.services.get(&front.service).is_some_and(|service| service.spec.serves_visitors()) {
+        let message = format!("{front} is no HTTPS front, so it has no access log");
+        return Err(ApiError::usage(message, "name an instance of the front, such as front/0"));
+    }
+    let name: ServiceName = text.parse()?;
+    state.services.get(&name).ok_or_else(|| not_found_error("service", text))?;
+    Ok(Some(name))
+}
+
 /// Like [`find_slot`], but an empty slot 0 stands for the only instance, which overlapping rollouts may leave in slot 1.
 fn find_instance(state: &State, text: &str) -> Result<SlotId, ApiError> {
     let slot = find_slot(state, text)?;

@@ -356,5 +356,6 @@ pub(super) fn log_part_to_proto(slot: &SlotId, part: InstanceLogPart) -> proto::
         chunk,
         offset,
         notes: notes.collect(),
+        access_of: String::new(),
     }
 }

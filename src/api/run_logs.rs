@@ -141,6 +141,7 @@ impl RunReader {
                 from,
                 follow: false,
                 across_slots: false,
+                access_of: None,
             })
             .await?;
         while let Some(mut part) = parts.next().await.transpose()? {

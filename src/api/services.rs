@@ -20,7 +20,7 @@ use quorate_view::explain_subjects;
 use tonic::{Request, Response, Status};
 
 use crate::changes::submit_change;
-use crate::lookup::{find_slot, not_found_error};
+use crate::lookup::{find_access_log, find_slot, not_found_error};
 use crate::ports::{InstanceLogSelection, NodeApi};
 use crate::release_orders::DeployTerms;
 use crate::stream_limit::StreamLimit;
@@ -76,6 +76,7 @@ impl ServiceService for ServicesApi {
             self.0.list_untraced_nodes(&state)
         }));
         notes.extend(crate::env_notes::notes_on_deploy(&*self.0, &state, &specs).await);
+        notes.extend(crate::front_notes::notes_on_deploy(&*self.0, &state, &specs).await);
         let mut plan = PlanResponse { changes, ..read::plan_to_proto(preview) };
         plan.notes.extend(notes);
         plan.meaning.get_or_insert_default().informing_notes.extend(informing);
@@ -146,9 +147,11 @@ impl ServiceService for ServicesApi {
     type LogsStream = Pin<Box<dyn Stream<Item = Result<LogsResponse, Status>> + Send>>;
 
     async fn logs(&self, request: Request<LogsRequest>) -> CallResult<Self::LogsStream> {
-        let LogsRequest { slot: text, tail, follow, since_ms, node, offset, across_slots } =
+        let LogsRequest { slot: text, tail, follow, since_ms, node, offset, across_slots, access_of } =
             request.into_inner();
-        if let Some(request) = run_logs::parse_run_name(&self.0.applied_state(), &text, follow) {
+        if let Some(request) =
+            run_logs::parse_run_name(&self.0.applied_state(), &text, follow).filter(|_| access_of.is_empty())
+        {
             let parts = run_logs::stream_run_logs(self.0.clone(), request).await?;
             return Ok(Response::new(Box::pin(self.1.admit_stream(parts)?)));
         }
@@ -159,10 +162,14 @@ impl ServiceService for ServicesApi {
             (None, since) => InstanceLogStart::Since(WallMs(since)),
         };
         let node = if node.is_empty() { None } else { Some(node.parse().map_err(ApiError::from)?) };
-        let selection = InstanceLogSelection { slot, node, from, follow, across_slots };
+        let service = find_access_log(&self.0.applied_state(), &slot, &access_of)?;
+        let selection = InstanceLogSelection { slot, node, from, follow, across_slots, access_of: service };
         let parts = self.0.stream_logs(selection).await.map_err(ApiError::from)?;
-        let stream = parts.map(|part| match part {
-            Ok(part) => Ok(read::log_part_to_proto(&part.slot.clone(), part)),
+        let stream = parts.map(move |part| match part {
+            Ok(part) => Ok(LogsResponse {
+                access_of: access_of.clone(),
+                ..read::log_part_to_proto(&part.slot.clone(), part)
+            }),
             Err(error) => Err(ApiError::from(error).into()),
         });
         Ok(Response::new(Box::pin(self.1.admit_stream(stream)?)))

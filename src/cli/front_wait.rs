@@ -1,4 +1,4 @@
-//! The end of `deploy --wait` for services with a password or lines of Caddy, which only a front can check.
+//! The end of `deploy --wait` for services with a password, lines of Caddy or in maintenance, which only a front can check.
 
 use std::time::{Duration, Instant};
 
@@ -21,8 +21,7 @@ pub(super) async fn wait_for_fronts(
     client: &mut ApiClient,
     deployed: &[ServiceSpec],
 ) -> Result<(), ApiError> {
-    let guarded =
-        deployed.iter().filter(|spec| spec.route.caddy.is_some() || spec.route.basic_auth.is_some());
+    let guarded = deployed.iter().filter(|spec| spec.route.find_restriction().is_some());
     let names = Vec::from_iter(guarded.map(|spec| spec.name.clone()));
     if names.is_empty() {
         return Ok(());

@@ -19,8 +19,8 @@ pub fn note_on_hosts(spec: &ServiceSpec) -> Option<String> {
         return None;
     }
     Some(format!(
-        "{}: a front cannot serve the host {}; write each name without a scheme, port, wildcard, or final dot or slash, \
-         and an international name in its xn-- form",
+        "{}: a front cannot serve the host {}; write each name without a scheme, port, or final dot or slash, \
+         a wildcard as in *.shop.example, and an international name in its xn-- form",
         spec.name,
         clean_line(&bad.join(", "))
     ))
@@ -32,11 +32,10 @@ mod tests {
 
     #[test]
     fn the_words_of_a_host_label_that_no_front_serves_are_told_apart() {
-        let label =
-            "Shop.example,10.0.0.1, * https://a.example b.example:8443, *.c.example, d.example. 10.0.1";
+        let label = "Shop.example,10.0.0.1, * https://a.example b.example:8443, *.c.example, c.*.example d.example. 10.0.1";
         let labels = BTreeMap::from([("host".to_owned(), label.to_owned())]);
         let (good, bad) = split_hosts(&labels);
-        assert_eq!(good, ["Shop.example", "10.0.0.1", "*"]);
-        assert_eq!(bad, ["https://a.example", "b.example:8443", "*.c.example", "d.example.", "10.0.1"]);
+        assert_eq!(good, ["Shop.example", "10.0.0.1", "*", "*.c.example"]);
+        assert_eq!(bad, ["https://a.example", "b.example:8443", "c.*.example", "d.example.", "10.0.1"]);
     }
 }

@@ -2,6 +2,7 @@
 //! scripts, and the documented exit codes. Commands that work on this host belong to the binary, in `src/commands/`.
 
 mod access;
+mod access_logs;
 mod actions;
 mod alerts;
 mod args;

@@ -18,6 +18,7 @@ use quorate_view::{ClusterView, OutputLine};
 use serde_json::json;
 use tonic::{Status, Streaming};
 
+use crate::access_logs::{check_answer, find_access_logs};
 use crate::args::{parse_count, read_moment};
 use crate::batch::{fetch_services, require_members, suggest_group};
 use crate::client::{ApiClient, write_call};
@@ -39,6 +40,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
   quorate logs web -f                    all instances of web, with their names
   quorate logs --group shop -f           all services of a group
   quorate logs web --since 10m --grep timeout
+  quorate logs web --access -f           the requests of its visitors, from all fronts
   quorate logs web -o json               a JSON object for each line
   quorate logs db > db.log               save the output unchanged, with all control codes")]
 pub struct LogsArgs {
@@ -66,6 +68,9 @@ pub struct LogsArgs {
     /// Print the output that the instance wrote on this node before it moved
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
+    /// Print the requests that the HTTPS fronts have received for the service, instead of its output
+    #[arg(long)]
+    access: bool,
 }
 
 /// Parses an absolute or relative time into milliseconds since 1970.
@@ -74,7 +79,7 @@ fn parse_since(text: &str) -> Result<u64, String> {
 }
 
 impl LogsArgs {
-    fn request(&self, slot: &str) -> LogsRequest {
+    fn request(&self, slot: &str, access_of: &str) -> LogsRequest {
         LogsRequest {
             slot: slot.to_owned(),
             // With `--grep` or `--since`, the client applies `--tail` itself.
@@ -84,6 +89,7 @@ impl LogsArgs {
             node: self.node.clone().unwrap_or_default(),
             offset: None,
             across_slots: false,
+            access_of: access_of.to_owned(),
         }
     }
 
@@ -120,6 +126,9 @@ pub(super) async fn print_logs(client: &mut ApiClient, args: &LogsArgs) -> Resul
         let names = list_writers(&view, group)?;
         return print_output(client, args, &names).await;
     }
+    if args.slots.is_empty() && args.access {
+        return Err(ApiError::usage("--access needs a service", "write: quorate logs SERVICE --access"));
+    }
     if args.slots.is_empty() {
         return list_logs(client).await;
     }
@@ -141,23 +150,31 @@ fn list_writers(view: &ClusterView, group: &str) -> Result<Vec<String>, ApiError
 
 async fn print_output(client: &mut ApiClient, args: &LogsArgs, names: &[String]) -> Result<(), ApiError> {
     let output = client.output;
-    let slots = find_slots(client, args, names).await?;
+    let logs = if args.access {
+        find_access_logs(client, names, args.node.as_deref()).await?
+    } else {
+        find_slots(client, args, names).await?.into_iter().map(|slot| (slot, String::new())).collect()
+    };
     let is_plain =
         output == OutputFormat::Table && !args.timestamps && args.grep.is_none() && !args.counts_here();
-    if let [slot] = slots.as_slice()
+    if let [(slot, _)] = logs.as_slice()
         && is_plain
+        && !args.access
         && !std::io::stdout().is_terminal()
     {
-        let across_slots = stands_for_service(slot, &slots, &args.slots);
-        return copy_output(client, LogsRequest { follow: args.follow, across_slots, ..args.request(slot) })
-            .await;
+        let across_slots = stands_for_service(slot, std::slice::from_ref(slot), &args.slots);
+        return copy_output(
+            client,
+            LogsRequest { follow: args.follow, across_slots, ..args.request(slot, "") },
+        )
+        .await;
     }
     // A single instance is followed in one stream, because older releases cannot resume from an offset.
-    let is_followed = args.follow && slots.len() == 1 && !args.counts_here();
+    let is_followed = args.follow && logs.len() == 1 && !args.counts_here();
     let mut readers = if is_followed {
-        slots.into_iter().map(|slot| SlotReader::new(slot, None)).collect()
+        logs.into_iter().map(|(slot, access_of)| SlotReader::new(slot, access_of, None)).collect()
     } else {
-        open_readers(client, args, slots).await?
+        open_readers(client, args, logs).await?
     };
     let name_width = readers.iter().map(|reader| reader.slot.len()).max().filter(|_| readers.len() > 1);
     let format = LineFormat {
@@ -278,7 +295,7 @@ async fn find_slots(
     Ok(slots)
 }
 
-fn slots_of(view: &ClusterView, name: &str) -> Vec<String> {
+pub(super) fn slots_of(view: &ClusterView, name: &str) -> Vec<String> {
     let service = view.services.iter().find(|(service, _)| service.as_str() == name);
     let Some((service, service_view)) = service.filter(|_| !name.contains('/')) else {
         return vec![name.to_owned()];
@@ -297,6 +314,8 @@ fn slots_of(view: &ClusterView, name: &str) -> Vec<String> {
 /// One instance whose output is read.
 struct SlotReader {
     slot: String,
+    /// The service whose access log is read from the front in `slot`, or empty.
+    access_of: String,
     /// True if `slot` changes when a rollout puts the instance into the other slot of its pair.
     across_slots: bool,
     history: Option<Streaming<LogsResponse>>,
@@ -310,9 +329,10 @@ struct SlotReader {
 }
 
 impl SlotReader {
-    fn new(slot: String, history: Option<Streaming<LogsResponse>>) -> Self {
+    fn new(slot: String, access_of: String, history: Option<Streaming<LogsResponse>>) -> Self {
         Self {
             slot,
+            access_of,
             across_slots: false,
             history,
             cutter: LineCutter::new(MAX_LINE_BYTES),
@@ -323,12 +343,13 @@ impl SlotReader {
         }
     }
 
-    fn take_in(&mut self, part: &LogsResponse) -> Vec<LogRecord> {
+    fn take_in(&mut self, part: &LogsResponse) -> Result<Vec<LogRecord>, ApiError> {
+        check_answer(part, &self.access_of)?;
         if self.across_slots {
             self.slot.clone_from(&part.slot);
         }
         self.next = Some((part.node.clone(), part.offset + part.chunk.len() as u64));
-        self.cutter.cut(part)
+        Ok(self.cutter.cut(part))
     }
 
     /// Reads until a matching line is ready. If the client applies `--tail`, reads everything and keeps the last lines.
@@ -342,7 +363,7 @@ impl SlotReader {
                 self.history = None;
                 break;
             };
-            let records = self.take_in(&part);
+            let records = self.take_in(&part)?;
             self.ready.extend(records.into_iter().filter(|record| args.is_wanted(record)));
             let surplus = self.ready.len().saturating_sub(counted);
             self.ready.drain(..surplus);
@@ -360,13 +381,13 @@ impl SlotReader {
 async fn open_readers(
     client: &mut ApiClient,
     args: &LogsArgs,
-    slots: Vec<String>,
+    logs: Vec<(String, String)>,
 ) -> Result<Vec<SlotReader>, ApiError> {
     let mut readers = Vec::new();
     let mut refused = Vec::new();
-    for slot in slots {
-        match call_logs(client, &args.request(&slot)).await {
-            Ok(stream) => readers.push(SlotReader::new(slot, Some(stream))),
+    for (slot, access_of) in logs {
+        match call_logs(client, &args.request(&slot, &access_of)).await {
+            Ok(stream) => readers.push(SlotReader::new(slot, access_of, Some(stream))),
             Err(error) => refused.push((slot, error)),
         }
     }
@@ -417,8 +438,11 @@ async fn follow_reader(
     reader: &SlotReader,
     args: &LogsArgs,
 ) -> Result<BoxStream<'static, NumberedAnswer>, ApiError> {
-    let mut request =
-        LogsRequest { follow: true, across_slots: reader.across_slots, ..args.request(&reader.slot) };
+    let mut request = LogsRequest {
+        follow: true,
+        across_slots: reader.across_slots,
+        ..args.request(&reader.slot, &reader.access_of)
+    };
     if let Some((node, offset)) = reader.next.clone() {
         request = LogsRequest { tail: 0, since_ms: 0, node, offset: Some(offset), ..request };
     }
@@ -436,7 +460,7 @@ async fn follow_readers(
     let mut answers: SelectAll<BoxStream<'static, NumberedAnswer>> = SelectAll::new();
     let read = Vec::from_iter(readers.iter().map(|reader| reader.slot.clone()));
     for (number, reader) in readers.iter_mut().enumerate() {
-        reader.across_slots = stands_for_service(&reader.slot, &read, &args.slots);
+        reader.across_slots = !args.access && stands_for_service(&reader.slot, &read, &args.slots);
         answers.push(follow_reader(client, number, reader, args).await?);
     }
     let mut to_open: Vec<usize> = Vec::new();
@@ -460,7 +484,7 @@ async fn follow_readers(
             Some((_, None)) => {}
             Some((number, Some(Ok(part)))) => {
                 let reader = &mut readers[number];
-                for record in reader.take_in(&part).iter().filter(|record| args.is_wanted(record)) {
+                for record in reader.take_in(&part)?.iter().filter(|record| args.is_wanted(record)) {
                     printer.print_record(number, &reader.slot, record, reader.has_printed)?;
                     reader.has_printed = true;
                 }

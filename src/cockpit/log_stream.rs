@@ -183,6 +183,7 @@ async fn read_logs(
         offset,
         since_ms: 0,
         across_slots: false,
+        access_of: String::new(),
     };
     let mut stream =
         ServiceServiceClient::new(channel).logs(request).await.map_err(to_api_error)?.into_inner();

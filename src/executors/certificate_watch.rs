@@ -12,6 +12,7 @@ use quorate_model::certificates::{
     CertificateState, CertificateValidity, CertificatesReport, NameCertificate,
 };
 use quorate_model::front::FrontProblem;
+use quorate_model::routes::{choose_sample_name, is_wildcard};
 use quorate_model::spec::HealthCheck;
 use quorate_model::text::clean_line;
 use quorate_model::units::{BootMs, Millis};
@@ -73,7 +74,7 @@ impl WatchedNames {
             // A front that does not answer is a matter for its health check, and says nothing about a certificate.
             let asked = async {
                 let (stream, _) = address.connect().await.ok()?;
-                Some(fetch_certificate(stream, name).await)
+                Some(fetch_certificate(stream, &choose_sample_name(name)).await)
             };
             let Ok(Some(answer)) = timeout(HANDSHAKE_TIMEOUT, asked).await else { return };
             let Ok(certificate) = answer else { continue };
@@ -104,6 +105,11 @@ impl WatchedNames {
 }
 
 fn explain_failure(problems: &[FrontProblem], wanted: &str) -> Option<String> {
+    if is_wildcard(wanted) {
+        return Some(
+            "a wildcard needs a certificate of your own, because the front cannot order one".to_owned(),
+        );
+    }
     problems.iter().find_map(|problem| match problem {
         FrontProblem::OrderFailed { name, reason } if name == wanted => Some(reason.clone()),
         FrontProblem::CopyFailed { .. } => Some(problem.to_string()),

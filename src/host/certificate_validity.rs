@@ -1,9 +1,21 @@
-//! Reads from a certificate when it is valid, which the TLS library does not tell.
+//! Reads from a certificate when it is valid, which the TLS library does not tell, and for which names.
 
 use quorate_model::certificates::CertificateValidity;
 use quorate_model::units::WallMs;
+use tokio_rustls::rustls::client::verify_server_name;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::server::ParsedCertificate;
 use yasna::tags::TAG_UTCTIME;
 use yasna::{ASN1Result, BERReader, Tag};
+
+/// True if the first certificate in this PEM text is for the name.
+pub fn covers_name(pem: &[u8], name: &str) -> bool {
+    let (Ok(leaf), Ok(name)) = (CertificateDer::from_pem_slice(pem), ServerName::try_from(name)) else {
+        return false;
+    };
+    ParsedCertificate::try_from(&leaf).and_then(|leaf| verify_server_name(&leaf, &name)).is_ok()
+}
 
 /// Reads the validity of an X.509 certificate (RFC 5280, section 4.1).
 pub fn read_validity(der: &[u8]) -> ASN1Result<CertificateValidity> {

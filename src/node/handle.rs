@@ -150,6 +150,10 @@ impl NodeApi for NodeHandle {
             .collect()
     }
 
+    fn list_old_fronts(&self, state: &State) -> Vec<ServiceName> {
+        crate::assets::front::list_old_fronts(state, &self.0.observe_cluster(state, boot_now()))
+    }
+
     fn read_linearizable(&self, within: Duration) -> BoxFuture<'_, Result<Arc<State>, SubmitError>> {
         async move {
             // A removed node's State no longer advances, and would never reach the leader's read index.

@@ -30,8 +30,8 @@ use crate::effects::instance_logs;
 use crate::leader::{lease_server, proposal_stream, proposals, sessions};
 use crate::peers::client::{decode_packet, encode_packet};
 use crate::peers::protocol::{
-    AdmissionReply, AdmissionRequest, EnrollmentReply, FromLeader, InstanceLogPiece, InstanceLogRequest,
-    LogChunkReply, LogChunkRequest, PeerRefusal, ToLeader, decode_message,
+    AccessLogRequest, AdmissionReply, AdmissionRequest, EnrollmentReply, FromLeader, InstanceLogPiece,
+    InstanceLogRequest, LogChunkReply, LogChunkRequest, PeerRefusal, ToLeader, decode_message,
 };
 use crate::reporting::trends::exchange;
 use crate::{images, peer_level, reach};
@@ -210,6 +210,7 @@ impl Bulk for BulkCallServer {
     type StateChangesStream = PacketStream;
     type OutputStream = PacketStream;
     type LogsStream = PacketStream;
+    type AccessLogStream = PacketStream;
     type MachineStream = PacketStream;
     type DoorStream = PacketStream;
     type ImageStream = PacketStream;
@@ -270,13 +271,19 @@ impl Bulk for BulkCallServer {
     async fn output(&self, request: Request<Packet>) -> CallResult<PacketStream> {
         let InstanceLogRequest { slot, tail, follow } = decode_packet(request.get_ref())?;
         let from = InstanceLogStart::from_tail(tail);
-        let chunks = self.serve_logs(LogChunkRequest { slot, from, follow })?;
+        let chunks = self.serve_logs(LogChunkRequest { slot, from, follow }, None)?;
         let pieces = chunks.map(|chunk| -> InstanceLogPiece { Ok(chunk?.bytes) });
         Ok(Response::new(Box::pin(pieces.map(|piece| Ok(encode_packet(&piece))))))
     }
 
     async fn logs(&self, request: Request<Packet>) -> CallResult<PacketStream> {
-        let chunks = self.serve_logs(decode_packet(request.get_ref())?)?;
+        let chunks = self.serve_logs(decode_packet(request.get_ref())?, None)?;
+        Ok(Response::new(Box::pin(chunks.map(|chunk| Ok(encode_packet(&chunk))))))
+    }
+
+    async fn access_log(&self, request: Request<Packet>) -> CallResult<PacketStream> {
+        let AccessLogRequest { log, service } = decode_packet(request.get_ref())?;
+        let chunks = self.serve_logs(log, Some(service))?;
         Ok(Response::new(Box::pin(chunks.map(|chunk| Ok(encode_packet(&chunk))))))
     }
 }
@@ -286,11 +293,13 @@ impl BulkCallServer {
     fn serve_logs(
         &self,
         request: LogChunkRequest,
+        access_of: Option<quorate_model::ids::ServiceName>,
     ) -> Result<impl Stream<Item = LogChunkReply> + Send + use<>, Status> {
         let permit = LOG_STREAM_PERMITS.try_acquire().map_err(|_| {
             Status::resource_exhausted(format!("{MAX_LOG_STREAMS} outputs are already read from here"))
         })?;
-        let chunks = ReceiverStream::new(instance_logs::stream_local_logs(self.0.clone(), request));
+        let chunks =
+            ReceiverStream::new(instance_logs::stream_local_logs(self.0.clone(), request, access_of));
         Ok(chunks.inspect(move |_| {
             let _held = &permit;
         }))

@@ -205,11 +205,11 @@ fn a_closed_pipe_ends_a_command_quietly() {
 fn check_plan_and_deploy_name_a_host_that_no_front_can_serve() {
     let cluster = Cluster::formed(1);
     let file = cluster.dir.path().join("web.yaml");
-    let labels = "replicas: 0\nlabels: {host: 'shop.example, *.shop.example'}";
+    let labels = "replicas: 0\nlabels: {host: 'shop.example, shop.*.example'}";
     std::fs::write(&file, shell("web", "exec sleep 1000", labels)).unwrap();
     for command in ["check", "plan", "deploy"] {
         let said = expect(&cluster.run(0, &[command, file.to_str().unwrap()]), 0);
-        assert_eq!(said.matches("cannot serve the host *.shop.example;").count(), 1, "{command}: {said}");
+        assert_eq!(said.matches("cannot serve the host shop.*.example;").count(), 1, "{command}: {said}");
     }
 }
 

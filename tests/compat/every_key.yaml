@@ -257,9 +257,10 @@ front:
   acme_ca: https://127.0.0.1:1/directory
   acme_ca_root: "-----BEGIN CERTIFICATE----- MIIB -----END CERTIFICATE-----"
   certificates: [colour]
+  trusted_proxies: [192.0.2.0/24]
 ---
 name: staging
 replicas: 0
 labels: {host: staging.example}
-route: {redirect_www: true, basic_auth: users, caddy: encode gzip}
+route: {redirect_www: true, basic_auth: users, caddy: encode gzip, timeout: 30s, maintenance: true, maintenance_page: <p>Soon</p>}
 spec: {command: [sleep, "1000"]}

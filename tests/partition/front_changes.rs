@@ -59,6 +59,31 @@ fn count_files_with(cluster: &Cluster, words: &str) -> usize {
     (0..NODES).filter(has_words).count()
 }
 
+/// The closed service gets no endpoint, so 503 shows which requests are routed to it and not to `web`.
+fn check_wildcard_in_maintenance(cluster: &Cluster) {
+    let closed = WEB
+        .replace("name: web", "name: closed")
+        .replace("'*'}", "'*.A.example *.b.example/api'}\nroute: {maintenance: true}");
+    cluster.deploy_file(0, &closed.replace("@QUORATE@", env!("CARGO_BIN_EXE_quorate")), &["--wait"]);
+    for (host, path, status) in [
+        ("x.a.example:80", "/", 503),
+        ("x.y.a.example", "/", 200),
+        ("a.example", "/", 200),
+        ("x.b.example", "/api/v1", 503),
+        ("x.b.example", "/apis", 404),
+    ] {
+        await_some(&format!("{host}{path} gets {status}"), || {
+            let ask = || {
+                let mut stream = TcpStream::connect((address(0, 0), 80))?;
+                stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n").as_bytes())?;
+                std::io::read_to_string(stream)
+            };
+            let answer = cluster.lab.within(0, ask).map_err(|error| error.to_string())?;
+            if answer.contains(&format!(" {status} ")) { Ok(()) } else { Err(answer) }
+        });
+    }
+}
+
 #[test]
 fn a_template_that_haproxy_cannot_load_fails_the_deploy_and_the_last_good_one_follows_the_catalogue() {
     require_haproxy();
@@ -98,4 +123,5 @@ fn a_template_that_haproxy_cannot_load_fails_the_deploy_and_the_last_good_one_fo
     assert!(mended.status.success(), "{mended:?}");
     assert_eq!(count_files_with(&cluster, "x-file second"), NODES);
     await_served(&cluster, "x-file: second");
+    check_wildcard_in_maintenance(&cluster);
 }

@@ -8,12 +8,13 @@ use serde_json::{Value, json};
 
 use crate::partition::authority::{Authority, OUTSIDE, directory_url, start_authority};
 use crate::partition::https::{LONG_LIFETIME, deploy_text, form_cluster, print_front};
+use crate::partition::https_keys::{check_route_keys, plan_text};
 use crate::partition::lab::address;
 use crate::partition::rig::Cluster;
 
 const APPLICATION: &str = include_str!("../hosts/site/files/front/app.py");
 const OLD_RECIPE: &str = include_str!("../compat/front-0.12.yaml");
-const VISITED: usize = 2;
+pub(super) const VISITED: usize = 2;
 const SHOP: &str = "https://shop.example";
 const HEALTH_PATH: &str = "/.well-known/quorate/health";
 /// The password is `secret`.
@@ -66,7 +67,7 @@ pub(super) fn await_answer(cluster: &Cluster, at: usize, arguments: &str, wanted
 }
 
 #[track_caller]
-fn read_page(cluster: &Cluster, arguments: &str) -> Value {
+pub(super) fn read_page(cluster: &Cluster, arguments: &str) -> Value {
     assert_eq!(ask(cluster, VISITED, arguments), "200", "{arguments}");
     serde_json::from_slice(&fs::read(cluster.dir.path().join("page")).unwrap()).unwrap()
 }
@@ -190,6 +191,10 @@ fn a_front_of_release_0_12_is_converted_with_its_certificates() {
     deploy_text(&cluster, &[old, describe_application(&cluster, "shop", &json!({}))].join("---\n"));
     await_answer(&cluster, VISITED, SHOP, "200");
     cluster.await_output(0, &["why", "front"], "outdated");
+    let closed = describe_application(&cluster, "shop", &json!({"caddy": "respond /office 403"}));
+    assert!(plan_text(&cluster, &closed).contains("front will not serve shop"));
+    deploy_text(&cluster, &closed);
+    await_answer(&cluster, VISITED, SHOP, "503");
     let orders = authority.count_orders();
 
     deploy_text(&cluster, &print_front(&cluster, &[]));
@@ -200,5 +205,6 @@ fn a_front_of_release_0_12_is_converted_with_its_certificates() {
     for at in 0..OUTSIDE {
         assert_eq!(ask(&cluster, at, SHOP), "200");
     }
+    check_route_keys(&cluster);
     assert_eq!(authority.count_orders(), orders + 1);
 }

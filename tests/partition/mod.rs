@@ -12,6 +12,7 @@ mod front;
 mod front_changes;
 mod hosts;
 mod https;
+mod https_keys;
 mod https_traffic;
 mod https_visitors;
 pub mod lab;

@@ -3,16 +3,17 @@
 
 use std::cmp::Reverse;
 
-use quorate_model::document::{Field, yaml_text};
+use quorate_model::document::{Field, YamlValue, yaml_text};
 use quorate_model::routes::{Route, TAKEOVER_LABEL};
+use quorate_model::spec::MAX_PAGE_BYTES;
 
-use super::extension_keys::{EXTENSION, ROUTE_KEYS, list_addresses, list_scalars};
+use super::extension_keys::{EXTENSION, PAGE_KEY, ROUTE_KEYS, TIMEOUT_KEY, list_addresses, list_scalars};
 use super::keys::read_text;
 use super::private_ports::{note_taken_ports, withdraw_routed_port, write_exposed_ports};
 use super::project::ComposeProject;
 use super::published_ports::{PublishedPort, list_published_ports};
 use super::service::ComposeService;
-use crate::context::ImportContext;
+use crate::context::{ImportContext, SourceKey};
 
 const MAX_HOSTS: usize = 16;
 
@@ -40,6 +41,15 @@ pub(super) fn write_access_keys(project: &ComposeProject<'_>, services: &mut [Co
         for key in ROUTE_KEYS {
             // The project's value applies to every service with a host name.
             match (host, find(key, host.and(Some(at)))) {
+                _ if key == TIMEOUT_KEY && service.is_job => {}
+                (None, Some(field)) if key == TIMEOUT_KEY => {
+                    project.context.note(field, "dropped, because the service has no schedule and no host");
+                }
+                (Some(_), Some(field)) if key == PAGE_KEY && !field.is_scalar() => {
+                    if let Some(page) = read_page(project.context, field) {
+                        service.draft.set(&format!("route.{key}"), page, field);
+                    }
+                }
                 (Some(_), Some(field)) => {
                     service.draft.set(&format!("route.{key}"), field.to_yaml_value(), field);
                 }
@@ -61,6 +71,20 @@ pub(super) fn write_access_keys(project: &ComposeProject<'_>, services: &mut [Co
         note_taken_ports(project, service);
         write_exposed_ports(project, service);
     }
+}
+
+/// Reads `{file: PATH}`. Unlike a text in the Compose file, the page may then have a `$`.
+fn read_page(context: &ImportContext<'_>, field: &Field<'_>) -> Option<YamlValue> {
+    let keys = field.parse_fields(&["file"])?;
+    let file = keys.get("file").or_else(|| keys.report_missing("file", "write file: maintenance.html"))?;
+    let at = SourceKey::from(&file);
+    let path = context.resolve_path(&at, &read_text(&file)?)?;
+    let page = context.read_text(&at, &path, true)?.text;
+    if page.len() > MAX_PAGE_BYTES {
+        let message = format!("{path} has {} bytes; at most {MAX_PAGE_BYTES} are allowed", page.len());
+        return context.fail(at, message, "load its images and fonts from another site");
+    }
+    Some(yaml_text(page))
 }
 
 fn refuse_lone_port(context: &ImportContext<'_>, port: &Field<'_>) {

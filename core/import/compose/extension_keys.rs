@@ -14,8 +14,12 @@ pub(super) const JOB_KEYS: [&str; 5] = ["schedule", "time_zone", "timeout", "ove
 const SERVICE_KEYS: [&str; 8] =
     ["snapshot", "address", "host", "port", "on_isolation", "exclusive", "listen", "after"];
 /// The keys that a service file has under `route`.
-pub(super) const ROUTE_KEYS: [&str; 3] = ["redirect_www", "basic_auth", "caddy"];
-const KEYS: [&str; 24] = [
+pub(super) const ROUTE_KEYS: [&str; 6] =
+    ["redirect_www", "basic_auth", "caddy", TIMEOUT_KEY, "maintenance", PAGE_KEY];
+/// It limits the run of a job, or the answer of a service with a host name.
+pub(super) const TIMEOUT_KEY: &str = "timeout";
+pub(super) const PAGE_KEY: &str = "maintenance_page";
+const KEYS: [&str; 26] = [
     "copies",
     "max_loss",
     "every",
@@ -29,6 +33,8 @@ const KEYS: [&str; 24] = [
     "redirect_www",
     "basic_auth",
     "caddy",
+    "maintenance",
+    PAGE_KEY,
     "port",
     "on_isolation",
     "exclusive",
@@ -56,15 +62,6 @@ pub(super) struct ProjectExtension<'a> {
 impl<'a> ProjectExtension<'a> {
     pub fn read(context: &ImportContext<'_>, root: &Field<'a>, services: &[(&'a str, Field<'a>)]) -> Self {
         let mut extension = Self { top: read_extension(context, root), ..Self::default() };
-        for misplaced in
-            JOB_KEYS.into_iter().filter(|key| *key != "time_zone").filter_map(|key| extension.top.get(key))
-        {
-            context.refuse(
-                misplaced,
-                "this key applies to one job",
-                format!("move it to {EXTENSION} of a service"),
-            );
-        }
         for (name, field) in services {
             extension.services.insert((*name).to_owned(), read_own_keys(context, field));
             if let Some(misplaced) = extension.services.get(*name).and_then(|keys| keys.get(FOLDERS_KEY)) {
@@ -76,6 +73,17 @@ impl<'a> ProjectExtension<'a> {
                 );
             }
             extension.exposed.insert((*name).to_owned(), read_exposed_ports(context, field));
+        }
+        let has_host = !extension.list_values("host").is_empty();
+        let is_shared = |key: &str| key == "time_zone" || (key == TIMEOUT_KEY && has_host);
+        for misplaced in
+            JOB_KEYS.into_iter().filter(|key| !is_shared(key)).filter_map(|key| extension.top.get(key))
+        {
+            context.refuse(
+                misplaced,
+                "this key applies to one job",
+                format!("move it to {EXTENSION} of a service"),
+            );
         }
         extension
     }
@@ -120,7 +128,7 @@ fn read_own_keys<'a>(context: &ImportContext<'_>, service: &Field<'a>) -> Extens
     } else {
         (&JOB_KEYS[..], "dropped, because the service has no schedule")
     };
-    for field in unused.iter().filter_map(|key| keys.remove(*key)) {
+    for field in unused.iter().filter(|key| **key != TIMEOUT_KEY).filter_map(|key| keys.remove(*key)) {
         context.note(&field, message);
     }
     keys

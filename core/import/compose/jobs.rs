@@ -2,7 +2,7 @@
 
 use quorate_model::document::{YamlValue, yaml_text};
 
-use super::extension_keys::JOB_KEYS;
+use super::extension_keys::{JOB_KEYS, TIMEOUT_KEY};
 use super::project::ComposeProject;
 use super::service::ComposeService;
 use crate::draft::{ServiceDraft, yaml_plain};
@@ -19,7 +19,9 @@ pub(super) fn write_jobs(project: &ComposeProject<'_>, services: &mut [ComposeSe
         // The image's check is meant for its server.
         draft.set("spec.no_healthcheck", yaml_plain(true), draft.origin());
         for key in JOB_KEYS {
-            if let Some(field) = extension.find_own(name, key).or(extension.top.get(key)) {
+            if let Some(field) =
+                extension.find_own(name, key).or(extension.top.get(key).filter(|_| key != TIMEOUT_KEY))
+            {
                 draft.set(key, field.to_yaml_value(), field);
             }
         }

@@ -106,6 +106,23 @@ fn the_keys_of_a_route_stand_beside_the_host_name() {
 }
 
 #[test]
+fn a_maintenance_page_comes_from_a_file_and_a_shared_timeout_is_not_that_of_a_job() {
+    let text = "services:
+  web: {image: web, x-quorate: {host: '*.a.example', port: 80, maintenance: '${AWAY:-true}'}}
+  report: {image: web, x-quorate: {schedule: '@daily'}}
+x-quorate: {timeout: 20s, maintenance_page: {file: away.html}}";
+    let with_page =
+        |page: &str| try_import(&[("compose.yaml", text), ("away.html", page)], &default_options());
+    let services = with_page("<p>\n  $5 ${OFF}\n").unwrap().services;
+    let route = &services.iter().find(|spec| spec.job.is_none()).unwrap().route;
+    assert_eq!((route.maintenance, route.timeout), (true, "20s".parse().ok()));
+    assert_eq!(route.maintenance_page.as_deref(), Some("<p>\n  $5 ${OFF}\n"));
+    assert_ne!(services.iter().find_map(|spec| spec.job.as_ref()).unwrap().timeout, route.timeout);
+    assert_has(&with_page(&"a".repeat(40_000)).map(drop).unwrap_err(), &["away.html has 40000 bytes"]);
+    assert_has(&refuse(&text.replace("{file: away.html}", "./away.html")), &["{file: PATH}"]);
+}
+
+#[test]
 fn a_routed_port_on_loopback_does_not_pin_the_project() {
     let text = "services: {web: {image: web, volumes: [/rows], ports: ['127.0.0.1:8000:80']}}
 x-quorate: {host: a.example, copies: 1, max_loss: 5m}";

@@ -3,6 +3,7 @@
 //! They talk through files in the instance's working directory, so traffic does not depend on the node's process. The two
 //! may be of different releases, so each ignores the fields that it does not know.
 
+mod access;
 mod counts;
 mod routes;
 mod spec;
@@ -10,6 +11,7 @@ mod status;
 mod streaks;
 mod traffic;
 
+pub use self::access::AccessLineClock;
 pub use self::counts::{FrontCounts, MAX_COUNTED_SERVICES, RESPONSE_BOUNDS_MS, RequestCounts};
 pub use self::routes::{
     FrontEndpoint, FrontInstance, FrontIssuer, FrontLogin, FrontPair, FrontRoutes, RoutedService, WwwRedirect,

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::ClientNetwork;
 use crate::ids::ServiceName;
-use crate::routes::Route;
+use crate::level::FeatureLevel;
+use crate::routes::{Route, is_wildcard};
 use crate::units::Millis;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +33,25 @@ impl FrontRoutes {
         let redirects = self.services.values().flat_map(|service| &service.redirects);
         let named = routes.filter(|route| route.has_name()).map(|route| route.host.clone());
         named.chain(redirects.map(|redirect| redirect.from.clone())).collect()
+    }
+
+    /// The names for which a certificate can be ordered. An authority would want a DNS record for a wildcard.
+    pub fn list_orderable_names(&self) -> BTreeSet<String> {
+        self.list_names().into_iter().filter(|name| !is_wildcard(name)).collect()
+    }
+
+    /// Takes away what a front process of this level would get wrong, because it ignores the fields that it does not know.
+    pub fn limit_to_level(&mut self, level: FeatureLevel) {
+        if level >= FeatureLevel::V0_14 {
+            return;
+        }
+        for service in self.services.values_mut() {
+            service.routes.retain(|route| !route.is_wildcard());
+            if service.is_in_maintenance {
+                service.endpoints.clear();
+                service.holds = false;
+            }
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::ClientNetwork;
 use crate::ids::AssetName;
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -29,9 +30,18 @@ pub struct FrontSpec {
     pub acme_ca_root: Option<String>,
     /// Secrets that each hold a chain and its key. No certificate is ordered for the names that they cover.
     pub certificates: Vec<AssetName>,
+    /// The networks of a CDN or a load balancer, whose header `X-Forwarded-For` the front believes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub trusted_proxies: Vec<ClientNetwork>,
 }
 
 impl FrontSpec {
+    /// The settings that a process reads at its start. The others reach it with the routes, and restart nothing.
+    #[must_use]
+    pub fn instance_part(&self) -> Self {
+        Self { trusted_proxies: Vec::new(), ..self.clone() }
+    }
+
     /// The URL of the ACME directory.
     pub fn directory(&self) -> &str {
         self.acme_ca.as_deref().unwrap_or(LETS_ENCRYPT)

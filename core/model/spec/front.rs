@@ -13,6 +13,7 @@ use crate::certificates::PAIR_LABEL;
 use crate::document::{DocumentNode, ErrorCollector, Field, Fields, parse_documents};
 use crate::front::{FRONT_ARGUMENT, FrontRole, OWN_FOLDER, ROUTES_FILE, SETTINGS_FILE, STATUS_FILE};
 use crate::ids::ServiceName;
+use crate::routes::list_wildcards;
 
 const ISSUER_SUFFIX: &str = "-issuer";
 /// The keys that would choose another program or another folder.
@@ -90,7 +91,9 @@ pub(super) fn add_front(service: &Fields<'_>, mut spec: ServiceSpec) -> Option<S
             .report_error(message, "remove this configuration, or change its path");
     }
     let settings = ConfigUse::new_file(SETTINGS_FILE.parse().ok()?, SETTINGS_FILE, OnChange::Rollout);
-    spec.assets.configs.push(ConfigUse { text: Some(serde_json::to_string(&front).ok()?), ..settings });
+    spec.assets
+        .configs
+        .push(ConfigUse { text: Some(serde_json::to_string(&front.instance_part()).ok()?), ..settings });
     for name in &front.certificates {
         let path = format!("{OWN_FOLDER}/{name}.pem");
         spec.assets.configs.push(ConfigUse::new_file(name.clone(), &path, OnChange::Rewrite(None)));
@@ -124,6 +127,38 @@ impl ServiceSpec {
     pub fn routes_by_template(&self) -> bool {
         let templates = self.assets.configs.iter().filter(|config| config.is_template);
         templates.filter_map(|config| config.text.as_ref()).any(|text| text.contains("labels.host"))
+    }
+
+    /// True for a proxy whose templates may lead to this service. A stored template is not known here, so it counts.
+    pub fn may_route_by_template(&self, service: &ServiceName) -> bool {
+        let uses = [
+            "labels.host".to_owned(),
+            format!("services.{service}."),
+            format!("[\"{service}\"]"),
+            format!("['{service}']"),
+        ];
+        let mut templates = self.assets.configs.iter().filter(|config| config.is_template);
+        // The templates of an issuer read the label too, but it has no fixed port for visitors.
+        let is_issuer = self.labels.contains_key(PAIR_LABEL) && self.find_offered_port() == Some(0);
+        !is_issuer
+            && templates
+                .any(|config| config.text.as_ref().is_none_or(|text| uses.iter().any(|it| text.contains(it))))
+    }
+
+    /// What a front that still runs the program of release 0.13 does with this service, if its file asks for more.
+    pub fn describe_front_of_0_13(&self) -> Option<&'static str> {
+        if self.route.maintenance {
+            Some("answers 503 without the maintenance page")
+        } else if !list_wildcards(&self.labels).is_empty() {
+            Some("does not serve a wildcard")
+        } else {
+            self.route.has_keys_of_0_14().then_some("ignores route.timeout and route.maintenance_page")
+        }
+    }
+
+    /// True for an HTTPS front that visitors talk to, which an issuer is not.
+    pub fn serves_visitors(&self) -> bool {
+        self.front.as_ref().is_some_and(|front| front.role != FrontRole::Issuer)
     }
 
     /// True if the file carries the templates that `quorate recipe caddy` printed until release 0.12.

@@ -3,11 +3,14 @@
 
 use super::field_values::find_entry;
 use super::process::parse_optional;
+use crate::config::ClientNetwork;
 use crate::document::{Field, KeyDoc, YamlMapBuilder, YamlValue, key, yaml_text};
 use crate::front::{FrontRole, FrontSpec};
 use crate::ids::AssetName;
 
 const MAX_CERTIFICATES: usize = 30;
+/// Large CDNs publish a few hundred networks.
+const MAX_TRUSTED_PROXIES: usize = 512;
 const MAX_ROOT_BYTES: usize = 48 * 1024;
 const PEM_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const PEM_END: &str = "-----END CERTIFICATE-----";
@@ -22,6 +25,7 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("front.acme_ca", "URL", "Let's Encrypt", "acme_ca: https://ca.example/directory", "ACME directory of the certificate authority"),
     key("front.acme_ca_root", "text", "none", "acme_ca_root: \"-----BEGIN CERTIFICATE----- MIIB -----END CERTIFICATE-----\"", "Root certificate of that directory's server, as PEM, if the hosts do not trust it"),
     key("front.certificates", "list", "none", "certificates: [shop-tls]", "Secrets that each hold a certificate chain of your own and its key, as PEM"),
+    key("front.trusted_proxies", "list", "none", "trusted_proxies: [198.51.100.0/24]", "Addresses and networks of a CDN or a load balancer, whose header X-Forwarded-For names the visitor. A change restarts nothing"),
 ];
 
 fn has_only(text: &str, punctuation: &str) -> bool {
@@ -41,6 +45,14 @@ pub fn parse_acme_directory(text: &str) -> Result<String, String> {
         Some(rest) if !rest.is_empty() && has_only(rest, ".-_~:/%?=&[]") => Ok(text.to_owned()),
         _ => Err("this is not a URL such as https://ca.example/acme/directory".to_owned()),
     }
+}
+
+pub fn parse_trusted_proxy(text: &str) -> Result<ClientNetwork, &'static str> {
+    let network: ClientNetwork = text.parse()?;
+    if network.prefix_length == 0 {
+        return Err("this network has all addresses, so any visitor could claim to be another");
+    }
+    Ok(network)
 }
 
 /// Keeps only the certificates, because a PEM file may hold a private key too, and a service file is no secret.
@@ -93,7 +105,25 @@ pub(super) fn parse_front(field: &Field<'_>) -> Option<FrontSpec> {
     let mut certificates = secrets.iter().map(parse_secret_name).collect::<Option<Vec<_>>>()?;
     certificates.sort();
     certificates.dedup();
-    Some(FrontSpec { role, email: email?, acme_ca: acme_ca?, acme_ca_root: acme_ca_root?, certificates })
+    let trusted_proxies =
+        map.get("trusted_proxies").map_or(Some(Vec::new()), |field| parse_trusted_proxies(&field, role))?;
+    Some(FrontSpec {
+        role,
+        email: email?,
+        acme_ca: acme_ca?,
+        acme_ca_root: acme_ca_root?,
+        certificates,
+        trusted_proxies,
+    })
+}
+
+fn parse_trusted_proxies(field: &Field<'_>, role: FrontRole) -> Option<Vec<ClientNetwork>> {
+    if role == FrontRole::Issuer {
+        return field.report_error("visitors never talk to an issuer", "move the key to its front");
+    }
+    let remedy = "write an address or a network of your proxies, such as 198.51.100.0/24";
+    let items = field.parse_list(MAX_TRUSTED_PROXIES)?;
+    items.iter().map(|item| item.parse_with(64, remedy, parse_trusted_proxy)).collect()
 }
 
 impl FrontSpec {
@@ -105,6 +135,7 @@ impl FrontSpec {
         out.insert_if_some("acme_ca", self.acme_ca.as_ref().map(yaml_text));
         out.insert_if_some("acme_ca_root", self.acme_ca_root.as_ref().map(yaml_text));
         out.insert_texts("certificates", &Vec::from_iter(self.certificates.iter().map(ToString::to_string)));
+        out.insert_texts("trusted_proxies", &self.trusted_proxies);
         out.into_value()
     }
 }
@@ -124,5 +155,18 @@ mod tests {
         assert!(extract_certificates(&format!("{PEM_BEGIN}\nkey: value\n{PEM_END}")).is_err());
         let kept = extract_certificates(&format!("a key\n{PEM_BEGIN}\r\nAAAA\r\n{PEM_END}\nmore"));
         assert_eq!(kept, Ok(format!("{PEM_BEGIN}\nAAAA\n{PEM_END}\n")));
+    }
+
+    #[test]
+    fn trusted_proxies_read_back_and_restart_nothing() {
+        let with =
+            |keys: &str| super::super::tests::one(&format!("name: front\nfront: {{role: single, {keys}}}"));
+        let spec = with("trusted_proxies: [192.0.2.1, '2001:db8::/32']");
+        assert_eq!(spec.front.as_ref().unwrap().trusted_proxies.len(), 2);
+        assert_eq!(super::super::tests::one(&spec.to_yaml()), spec);
+        assert_eq!(spec.instance_part(), with("").instance_part());
+        for text in ["0.0.0.0/0", "::/0", "cdn.example", "192.0.2.0/33"] {
+            assert!(parse_trusted_proxy(text).is_err(), "{text}");
+        }
     }
 }

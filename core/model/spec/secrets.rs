@@ -83,8 +83,8 @@ visibility! {
     }
     spec::PrimaryPolicy { shown: hooks sync is_sync_auto max_lag is_manual timeout rebuild_after }
     DatabaseSpec { shown: kind password tls; filtered: parameters access first_data }
-    FrontSpec { shown: role acme_ca_root certificates; filtered: email acme_ca }
-    spec::RoutePolicy { shown: redirect_www basic_auth; filtered: caddy }
+    FrontSpec { shown: role acme_ca_root certificates trusted_proxies; filtered: email acme_ca }
+    spec::RoutePolicy { shown: redirect_www basic_auth timeout maintenance maintenance_page; filtered: caddy }
     spec::Resources { shown: cpu memory }
     spec::Placement { shown: spread; filtered: constraints affinity }
     spec::Constraint { shown: attribute equal value }

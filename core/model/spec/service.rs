@@ -192,7 +192,7 @@ impl ServiceSpec {
             job: self.job.clone(),
             primary: self.primary.as_deref().map(PrimaryPolicy::instance_part),
             database: self.database.as_ref().map(|database| Box::new(database.instance_part())),
-            front: self.front.clone(),
+            front: self.front.as_ref().map(|front| Box::new(front.instance_part())),
             // The count decides whether the instance holds the addresses itself.
             replicas: u32::from(self.holds_addresses()),
             priority: self.priority,

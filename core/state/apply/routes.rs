@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_model::ids::ServiceName;
-use quorate_model::routes::{TAKEOVER_LABEL, list_routes, remove_route};
+use quorate_model::routes::{TAKEOVER_LABEL, remove_route};
 use quorate_model::spec::ServiceSpec;
 
 use super::{EntryApplier, refused};
@@ -67,12 +67,12 @@ impl EntryApplier<'_> {
     fn check_routes_differ(&self, specs: &[Arc<ServiceSpec>]) -> Result<(), Rejection> {
         let mut owners = BTreeMap::new();
         for spec in specs.iter().filter(|spec| spec.job.is_none()) {
-            for route in list_routes(&spec.labels) {
+            for route in self.state.list_routes(&spec.labels) {
                 let has_it = |name| {
                     self.state
                         .services
                         .get(name)
-                        .is_some_and(|old| list_routes(&old.spec.labels).contains(&route))
+                        .is_some_and(|old| self.state.list_routes(&old.spec.labels).contains(&route))
                 };
                 if let Some(first) = owners.insert(route.clone(), &spec.name)
                     && !(has_it(first) && has_it(&spec.name))
@@ -155,5 +155,27 @@ mod tests {
         assert_eq!(host_of(&c, "web"), "b.example");
         let specs = ["one", "two"].map(|name| spec(name, "labels: {host: c.example}")).into();
         c.refused(Command::DeployServices { specs });
+    }
+
+    #[test]
+    fn a_wildcard_has_an_owner_only_once_the_upgrade_is_final() {
+        let with_host = |name, host| spec(name, &format!("labels: {{host: '{host}'}}"));
+        let deploy = |name| Command::Deploy { spec: with_host(name, "*.shop.example") };
+        let mut c = Cluster::of(&["n1"]);
+        c.ok(Command::RaiseLevel { to: FeatureLevel::V0_13 });
+        c.ok(deploy("one"));
+        c.ok(deploy("two"));
+        let sharers = |c: &Cluster, name, host| c.state.list_host_sharers(&with_host(name, host)).len();
+        assert_eq!((c.state.level, sharers(&c, "new", "a.shop.example")), (FeatureLevel::V0_13, 0));
+
+        c.ok(Command::RaiseLevel { to: FeatureLevel::V0_14 });
+        c.refused(deploy("three"));
+        assert_eq!(sharers(&c, "new", "a.shop.example"), 2);
+        assert_eq!(sharers(&c, "new", "shop.example a.b.shop.example"), 0);
+        c.ok(Command::Deploy {
+            spec: with_host("named", "a.shop.example a.blog.example a.wiki.example/api"),
+        });
+        assert_eq!(sharers(&c, "named", "a.shop.example"), 0);
+        assert_eq!((sharers(&c, "new", "*.blog.example"), sharers(&c, "new", "*.wiki.example")), (0, 1));
     }
 }

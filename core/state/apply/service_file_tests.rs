@@ -85,3 +85,26 @@ fn a_service_that_is_left_with_one_replica_says_that_it_is_not_exclusive() {
     let web = "web".parse().unwrap();
     assert_eq!([1, 3].map(|replicas| cluster.state.notes_on_scaling(&web, replicas).len()), [1, 0]);
 }
+
+#[test]
+fn a_deploy_says_that_a_template_will_not_serve_a_restricted_service_whichever_comes_first() {
+    use super::testkit::spec;
+    use crate::command::Command;
+
+    let proxy =
+        |text: &str| spec("proxy", &format!("configs: [{{name: a, template: true, text: '{text}'}}]"));
+    let web = |keys: &str| spec("web", &format!("labels: {{host: a.example}}\nroute: {{{keys}}}"));
+    for (proxy, web, count) in [
+        (proxy("service.labels.host"), web("caddy: respond 403"), 1),
+        (proxy("services.web.endpoints"), web("maintenance: true"), 1),
+        (proxy("services.web2.endpoints"), web("maintenance: true"), 0),
+        (proxy("service.labels.host"), web("redirect_www: true, timeout: 5s"), 0),
+    ] {
+        for (first, second) in [(&proxy, &web), (&web, &proxy)] {
+            let mut cluster = Cluster::of(&["n1"]);
+            assert_eq!(cluster.state.notes_on_proxies(&[&**first]).len(), 0);
+            cluster.ok(Command::Deploy { spec: first.clone() });
+            assert_eq!(cluster.state.notes_on_proxies(&[&**second]).len(), count, "{second:?}");
+        }
+    }
+}

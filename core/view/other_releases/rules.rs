@@ -53,6 +53,10 @@ const ADDITIONS: &[Addition] = &[
     field(Level::V0_13, "PrimaryPolicy", "is_sync_auto"),
     field(Level::V0_13, "StackSpec", "folders"),
     field(Level::V0_13, "StackSpec", "excluded_paths"),
+    field(Level::V0_14, "RoutePolicy", "timeout"),
+    field(Level::V0_14, "RoutePolicy", "maintenance"),
+    field(Level::V0_14, "RoutePolicy", "maintenance_page"),
+    field(Level::V0_14, "FrontSpec", "trusted_proxies"),
     // The row of the service that is waited for names what really has to happen.
     variant(Level::V0_7, "FailoverTrigger", "relation", r#""loss""#),
     // Like the original, this is a warning that says nothing against the node's log.

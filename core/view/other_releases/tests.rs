@@ -55,6 +55,7 @@ impl Types {
         add!(spec::MachineNetwork, spec::MachineGraphics, spec::HealthProbe, spec::RestartWhen, spec::Spread);
         add!(spec::OnFailure, spec::OnChange, DatabaseSpec, DatabaseKind, FirstData);
         add!(spec::DataBackupPolicy, spec::StackSpec);
+        add!(spec::RoutePolicy, quorate_model::front::FrontSpec);
         types
     }
 

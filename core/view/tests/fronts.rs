@@ -100,3 +100,29 @@ fn only_certificates_need_no_standby_on_a_single_node() {
         assert!(view.data["db/0"].standby_trouble.is_some());
     }
 }
+
+#[test]
+fn maintenance_is_shown_but_is_a_problem_only_behind_a_front_process_of_0_13() {
+    use quorate_model::front::FrontProblem;
+    use quorate_model::observation::InstanceNote;
+
+    let mut s = deploy_front(&["n1"]);
+    let text =
+        "{name: door, front: {role: every_node}, replicas: 1, spec: {ports: {https: 444, health: 81}}}";
+    s.ok(Command::Deploy { spec: Arc::new(parse_service(text, &SpecDefaults::default()).unwrap()) });
+    s.deploy("web", "labels: {host: a.example}\nroute: {maintenance: true}");
+    for instance in ["door/0", "web/0"] {
+        s.runs(instance, "n1", InstancePhase::Running, Health::Healthy);
+    }
+    let view = s.view(None);
+    let web = &view.services[&slot("web/0").service];
+    assert_eq!((&web.verdict.word, web.problems.len()), (&VerdictWord::Maintenance, 0));
+
+    let slots = &mut s.observed.nodes.get_mut(&id("n1")).unwrap().report.slots;
+    let mut report = slots.get(&slot("door/0")).unwrap().clone();
+    let problem = FrontProblem::OtherRelease { release: "0.13.0-dev".to_owned() };
+    report.instance.as_mut().unwrap().notes.push(InstanceNote::Front(problem));
+    slots.insert(slot("door/0"), report);
+    let problems = s.view(None).services[&slot("web/0").service].problems.clone();
+    assert_eq!(Vec::from_iter(problems.into_iter().map(|it| it.kind)), [crate::problem::ProblemKind::Route]);
+}

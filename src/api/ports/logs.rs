@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use quorate_host::ports::{InstanceLogStart, LogNote};
-use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
 
 use super::SubmitError;
 
@@ -17,6 +17,8 @@ pub struct InstanceLogSelection {
     pub follow: bool,
     /// True to follow a service's only instance into the other slot of its pair.
     pub across_slots: bool,
+    /// Reads the access log that this slot's front keeps for that service, instead of the slot's output.
+    pub access_of: Option<ServiceName>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -178,6 +178,9 @@ pub trait NodeApi: Send + Sync + 'static {
     /// Lists the nodes that may hold data and report that their disk is not traced, each with its reason.
     fn list_untraced_nodes(&self, state: &State) -> Vec<(NodeId, String)>;
 
+    /// The fronts of which an instance still runs the program of release 0.13.
+    fn list_old_fronts(&self, state: &State) -> Vec<ServiceName>;
+
     /// Returns State after a quorum round that began after this call, so it includes every acknowledged write.
     fn read_linearizable(&self, within: Duration) -> BoxFuture<'_, Result<Arc<State>, SubmitError>>;
 

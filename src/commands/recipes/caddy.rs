@@ -4,9 +4,12 @@ use std::net::IpAddr;
 
 use clap::Args;
 use quorate_host::bounded_read::read_small_text;
+use quorate_model::config::ClientNetwork;
 use quorate_model::front::{FrontRole, FrontSpec};
 use quorate_model::ids::{AssetName, ServiceName};
-use quorate_model::spec::{extract_certificates, parse_acme_directory, parse_acme_email};
+use quorate_model::spec::{
+    extract_certificates, parse_acme_directory, parse_acme_email, parse_trusted_proxy,
+};
 
 use super::format_address_line;
 
@@ -37,6 +40,9 @@ pub(in crate::commands) struct CaddyArgs {
     /// A secret with a certificate of your own and its key, as PEM; may be repeated
     #[arg(long, value_name = "SECRET")]
     certificate: Vec<AssetName>,
+    /// An address or network of a CDN or load balancer, whose X-Forwarded-For names the visitor; may be repeated
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = parse_trusted_proxy)]
+    trusted_proxy: Vec<ClientNetwork>,
     /// Back the certificates up to this restic repository, with the secret `backup`
     #[arg(long, value_name = "REPOSITORY")]
     backup: Option<String>,
@@ -66,7 +72,17 @@ fn write_state(repository: Option<&str>) -> String {
 }
 
 pub(super) fn fill_caddy(args: &CaddyArgs) -> String {
-    let CaddyArgs { name, address, provider, email, acme_ca, acme_ca_root, certificate, backup } = args;
+    let CaddyArgs {
+        name,
+        address,
+        provider,
+        email,
+        acme_ca,
+        acme_ca_root,
+        certificate,
+        trusted_proxy,
+        backup,
+    } = args;
     let state = write_state(backup.as_deref());
     let single = FrontSpec {
         role: FrontRole::Single,
@@ -74,15 +90,23 @@ pub(super) fn fill_caddy(args: &CaddyArgs) -> String {
         acme_ca: acme_ca.clone(),
         acme_ca_root: acme_ca_root.clone(),
         certificates: certificate.clone(),
+        trusted_proxies: trusted_proxy.clone(),
     };
     if !address.is_empty() {
         let address = format_address_line(address, provider.as_deref(), "the front");
         return format!("{HEADER}\n{}\n{address}\n{state}\n", write_service(name.as_str(), &single));
     }
-    let serving =
-        FrontSpec { role: FrontRole::EveryNode, certificates: certificate.clone(), ..FrontSpec::default() };
+    let serving = FrontSpec {
+        role: FrontRole::EveryNode,
+        certificates: certificate.clone(),
+        trusted_proxies: trusted_proxy.clone(),
+        ..FrontSpec::default()
+    };
     let front = write_service(name.as_str(), &serving);
-    let issuer = write_service(&format!("{name}-issuer"), &FrontSpec { role: FrontRole::Issuer, ..single });
+    let issuer = write_service(
+        &format!("{name}-issuer"),
+        &FrontSpec { role: FrontRole::Issuer, trusted_proxies: Vec::new(), ..single },
+    );
     format!(
         "{HEADER}\n{front}\n---\n# Orders and renews the certificates for all hosts.\n{issuer}\n{state}\n"
     )
@@ -107,6 +131,7 @@ mod tests {
             acme_ca: None,
             acme_ca_root: None,
             certificate: Vec::new(),
+            trusted_proxy: Vec::new(),
             backup: None,
         }
     }
@@ -122,6 +147,7 @@ mod tests {
                     "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n".to_owned(),
                 ),
                 certificate: vec!["bought".parse().unwrap()],
+                trusted_proxy: vec!["192.0.2.0/24".parse().unwrap()],
                 backup: Some("s3:https://s3.example.org/shop".to_owned()),
                 ..default_args()
             };
@@ -132,6 +158,7 @@ mod tests {
                 [&front.email, &front.acme_ca, &front.acme_ca_root],
                 [&args.email, &args.acme_ca, &args.acme_ca_root]
             );
+            assert_eq!(specs[0].front.as_ref().unwrap().trusted_proxies, args.trusted_proxy);
             assert!(keeper.state.backup.is_some());
             for spec in specs {
                 assert_eq!(spec.assets.stored_configs().count(), 1);

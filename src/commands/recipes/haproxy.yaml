@@ -78,6 +78,17 @@ configs:
           {% endif %}
         {% endfor %}
       {% endfor %}
+      {# A wildcard such as *.shop.example stands for one label, and comes after all exact names. #}
+      {% set wildcards = namespace(routes=[]) %}
+      {% for name, service in services | items if service.labels.host is defined %}
+        {% for word in service.labels.host | words if (word | verbatim)[:2] == "*." and word[-1] != "/" %}
+          {% set route = word[word | split(".") | first | length + 1:] | lower %}
+          {% set wildcards.routes = wildcards.routes + [[route | length, route, route | split("/") | first, name]] %}
+        {% endfor %}
+      {% endfor %}
+      {% for _, route, domain, name in wildcards.routes | sort | reverse if domain is hostname and "." in domain %}
+        use_backend service:{{ name }} if { var(txn.host),field(2,.,0) -m str -i {{ domain }} } { path,concat(/) -m beg -i {{ route[domain | length:] }}/ }
+      {% endfor %}
       {% for name, service in services | items if service.labels.host is defined %}
 
       backend service:{{ name }}

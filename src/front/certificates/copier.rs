@@ -37,7 +37,7 @@ pub(super) struct IssuerLink {
 impl IssuerLink {
     pub(super) fn find(routes: &FrontRoutes) -> Option<Self> {
         let endpoint = routes.issuer.as_ref().filter(|_| !routes.is_cut_off)?.copies.clone();
-        Some(Self { endpoint, pair: routes.pair.clone()?, names: routes.list_names() })
+        Some(Self { endpoint, pair: routes.pair.clone()?, names: routes.list_orderable_names() })
     }
 
     async fn fetch(&self, path: &str) -> anyhow::Result<String> {

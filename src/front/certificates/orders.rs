@@ -121,7 +121,7 @@ impl CertificateOrders {
     }
 
     fn update_names(&mut self) {
-        let mut wanted = self.routes.borrow_and_update().list_names();
+        let mut wanted = self.routes.borrow_and_update().list_orderable_names();
         wanted.retain(|name| self.own.find(name).is_none());
         if self.names.keys().eq(&wanted) {
             return;

@@ -4,7 +4,7 @@ mod api;
 mod copies;
 mod export;
 mod file_follower;
-mod front;
+pub(crate) mod front;
 mod instances;
 mod orphaned_sources;
 mod rendered;

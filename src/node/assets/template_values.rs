@@ -27,9 +27,10 @@ struct ListedService {
 }
 
 impl ListedService {
-    /// No template asks for a password. The labels stay, so that the name keeps its certificate.
+    /// No template applies the keys of `route`. The labels stay, so that the name keeps its certificate, and no other
+    /// service gets its requests.
     fn hide_if_protected(&mut self, spec: &ServiceSpec) {
-        if spec.route.basic_auth.is_some() {
+        if spec.route.find_restriction().is_some() {
             self.address = None;
             self.endpoints.clear();
         }
@@ -148,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_template_has_no_way_to_a_service_with_a_password() {
+    fn a_template_has_no_way_to_a_restricted_service() {
         let endpoint = ServiceEndpoint {
             id: "web/0".to_owned(),
             node: None,
@@ -158,9 +159,14 @@ mod tests {
             metadata: String::new(),
             ports: BTreeMap::new(),
         };
-        let mut listed =
-            ListedService { labels: BTreeMap::new(), address: Some(json!({})), endpoints: vec![endpoint] };
-        for (route, is_hidden) in [("redirect_www: true", false), ("basic_auth: users", true)] {
+        for (route, is_hidden) in [
+            ("redirect_www: true, timeout: 5s, maintenance_page: soon", false),
+            ("basic_auth: users", true),
+            ("caddy: respond 403", true),
+            ("maintenance: true", true),
+        ] {
+            let endpoints = vec![endpoint.clone()];
+            let mut listed = ListedService { labels: BTreeMap::new(), address: Some(json!({})), endpoints };
             let file = format!(
                 "name: web\nlabels: {{host: a.example}}\nspec: {{command: [a], port: auto}}\nroute: {{{route}}}"
             );

@@ -1,4 +1,4 @@
-//! A slot's output. It is read locally or fetched from the node that has it, and followed to the next node when the
+//! A slot's output, or an access log of the front in that slot. It is read locally or fetched from the node that has it, and followed to the next node when the
 //! slot moves.
 
 use std::sync::Arc;
@@ -10,17 +10,18 @@ use futures::stream::BoxStream;
 use quorate_api::ports::{InstanceLogPart, InstanceLogSelection, InstanceLogStream, SubmitError};
 use quorate_host::lock::lock;
 use quorate_host::ports::{InstanceLogChunk, InstanceLogQuery, InstanceLogStart};
-use quorate_model::ids::{NodeId, SlotId, Token};
+use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
+use crate::assets::front::read_access_log;
 use crate::context::NodeContext;
 use crate::context::replica::Replica;
 use crate::peers::client::encode_packet;
 use crate::peers::protocol::{
-    InstanceLogPiece, InstanceLogRequest, LogChunkReply, LogChunkRequest, decode_message,
+    AccessLogRequest, InstanceLogPiece, InstanceLogRequest, LogChunkReply, LogChunkRequest, decode_message,
 };
 
 const READ_BYTES: usize = 256 * 1024;
@@ -39,23 +40,23 @@ pub(crate) async fn stream_logs(
     context: &Arc<NodeContext>,
     selection: InstanceLogSelection,
 ) -> Result<InstanceLogStream, SubmitError> {
-    let InstanceLogSelection { slot, node, from, follow, across_slots } = selection;
+    let InstanceLogSelection { slot, node, from, follow, across_slots, access_of } = selection;
     let mut node = match node {
         Some(node) => node,
         None => find_log_node(context, &slot)?,
     };
     let mut request = LogChunkRequest { slot, from, follow };
-    let chunks = match open_logs(context, &node, request.clone()).await {
+    let chunks = match open_logs(context, &node, request.clone(), access_of.clone()).await {
         Err(error) if follow => {
             // The node may be lost. A follower then continues at the node that has the slot now.
             (request.slot, node, request.from) =
                 find_next_output(context, &request.slot, &node, across_slots).ok_or(error)?;
-            open_logs(context, &node, request.clone()).await?
+            open_logs(context, &node, request.clone(), access_of.clone()).await?
         }
         opened => opened?,
     };
     let (send, receive) = mpsc::channel(CHUNKS_AHEAD);
-    tokio::spawn(forward_logs(context.clone(), request, across_slots, node, chunks, send));
+    tokio::spawn(forward_logs(context.clone(), request, access_of, across_slots, node, chunks, send));
     Ok(Box::pin(ReceiverStream::new(receive)))
 }
 
@@ -63,6 +64,7 @@ pub(crate) async fn stream_logs(
 async fn forward_logs(
     context: Arc<NodeContext>,
     mut request: LogChunkRequest,
+    access_of: Option<ServiceName>,
     across_slots: bool,
     mut node: NodeId,
     chunks: LogChunks,
@@ -113,7 +115,7 @@ async fn forward_logs(
         }
         if open.is_none() {
             let again = LogChunkRequest { from: next, ..request.clone() };
-            open = open_logs(&context, &node, again).await.ok();
+            open = open_logs(&context, &node, again, access_of.clone()).await.ok();
         }
     }
 }
@@ -136,9 +138,10 @@ async fn open_logs(
     context: &Arc<NodeContext>,
     node: &NodeId,
     request: LogChunkRequest,
+    access_of: Option<ServiceName>,
 ) -> Result<LogChunks, SubmitError> {
     if node == context.node_id() {
-        return Ok(Box::pin(ReceiverStream::new(stream_local_logs(context.clone(), request))));
+        return Ok(Box::pin(ReceiverStream::new(stream_local_logs(context.clone(), request, access_of))));
     }
     let slot = request.slot.clone();
     let refused = |why: String| SubmitError::Refused {
@@ -161,7 +164,14 @@ async fn open_logs(
         .clients
         .bulk_calls(&record.facts.api_address)
         .map_err(|error| refused(error.to_string()))?;
-    match timeout(OPEN_TIMEOUT, client.logs(encode_packet(&request))).await {
+    let opened = match access_of.clone() {
+        Some(service) => {
+            let request = AccessLogRequest { log: request.clone(), service };
+            timeout(OPEN_TIMEOUT, client.access_log(encode_packet(&request))).await
+        }
+        None => timeout(OPEN_TIMEOUT, client.logs(encode_packet(&request))).await,
+    };
+    match opened {
         Err(_) => return Err(refused("it did not answer in time".to_owned())),
         Ok(Ok(stream)) => {
             let chunks = stream.into_inner().map(|packet| {
@@ -172,6 +182,12 @@ async fn open_logs(
         }
         Ok(Err(status)) if status.code() == Code::Unimplemented => {}
         Ok(Err(status)) => return Err(refused(format!("it did not answer: {}", status.message()))),
+    }
+    if access_of.is_some() {
+        return Err(SubmitError::Refused {
+            because: format!("{node} runs an older release, which keeps no access log"),
+            remedy: format!("upgrade {node}, and run: quorate restart {}", slot.service),
+        });
     }
     // A node of release 0.1 knows no times and no offsets.
     let tail = match request.from {
@@ -224,6 +240,7 @@ fn find_log_node(context: &NodeContext, slot: &SlotId) -> Result<NodeId, SubmitE
 pub(crate) fn stream_local_logs(
     context: Arc<NodeContext>,
     request: LogChunkRequest,
+    access_of: Option<ServiceName>,
 ) -> mpsc::Receiver<LogChunkReply> {
     let (send, receive) = mpsc::channel(CHUNKS_AHEAD);
     tokio::spawn(async move {
@@ -231,17 +248,28 @@ pub(crate) fn stream_local_logs(
         while !send.is_closed() {
             let Some(instances) = &context.local_work.instances else { break };
             let query = InstanceLogQuery { from, max_bytes: READ_BYTES };
-            let mut chunk = match instances.read_logs(request.slot.clone(), query).await {
+            let read = match access_of.clone() {
+                Some(service) => {
+                    let folder = context.local_work.layout.instance_dir(&request.slot);
+                    let read =
+                        tokio::task::spawn_blocking(move || read_access_log(&folder, &service, query)).await;
+                    read.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string())
+                }
+                None => {
+                    instances.read_logs(request.slot.clone(), query).await.map_err(|error| error.to_string())
+                }
+            };
+            let mut chunk = match read {
                 Ok(chunk) => chunk,
                 Err(error) => {
                     // A reader that has disconnected needs no error.
-                    drop(send.send(Err(error.to_string())).await);
+                    drop(send.send(Err(error)).await);
                     break;
                 }
             };
             // A chunk that was only the cut line is not the end of the output.
             let has_output = !chunk.bytes.is_empty();
-            if from == InstanceLogStart::Oldest {
+            if from == InstanceLogStart::Oldest && access_of.is_none() {
                 drop_cut_line(&mut chunk);
             }
             from = InstanceLogStart::Offset(chunk.end);

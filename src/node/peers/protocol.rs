@@ -346,6 +346,13 @@ pub struct LogChunkRequest {
     pub follow: bool,
 }
 
+/// Asks for the access log that the front in `log.slot` keeps for a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessLogRequest {
+    pub log: LogChunkRequest,
+    pub service: quorate_model::ids::ServiceName,
+}
+
 /// A piece of output with its times, or why there is no more.
 pub type LogChunkReply = Result<InstanceLogChunk, String>;
 

@@ -193,3 +193,28 @@ fn requests_wait_through_a_move_a_drain_and_a_shutdown() {
     });
     expect_held_move(|world, source| announce(world, source, Some(ShutdownPhase::HandingOver)));
 }
+
+#[test]
+fn a_front_process_of_0_13_gets_no_wildcard_and_no_endpoint_during_maintenance() {
+    let (mut world, mut router) = start_shop();
+    let keys = "maintenance: true, maintenance_page: soon, timeout: 9s";
+    let text = WEB.replace("redirect_www: true", keys).replace("a.example", "'*.a.example'");
+    let token = |world: &World| world.state.claims_of(&slot("web/0").service).next().unwrap().1.token;
+    let before = token(&world);
+    world.ask(world.deploy_whole(&text));
+    world.settle();
+    assert_eq!(token(&world), before);
+    let routed = route_once(&world, &mut router);
+    assert_eq!((routed.timeout, routed.maintenance_page.as_deref()), (Some(Millis(9_000)), Some("soon")));
+    for (level, count) in [(FeatureLevel::V0_14, 1), (FeatureLevel::V0_13, 0)] {
+        let services = [(slot("web/0").service, routed.clone())].into();
+        let mut routes = quorate_model::front::FrontRoutes { services, ..Default::default() };
+        routes.limit_to_level(level);
+        let left = routes.services.values().next().unwrap();
+        assert_eq!((left.routes.len(), left.endpoints.len(), left.holds), (count, count, false));
+        assert!(routes.list_orderable_names().is_empty());
+    }
+    let mut fresh = FrontRouter::default();
+    route_once(&world, &mut fresh);
+    assert_eq!(Vec::from_iter(fresh.unproven.into_values()), ["quorate-probe.a.example"]);
+}

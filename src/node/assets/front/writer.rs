@@ -16,6 +16,7 @@ use quorate_model::front::{
     FrontEndpoint, FrontInstance, FrontPair, FrontProblem, FrontRole, FrontRoutes, TOUCH_INTERVAL,
 };
 use quorate_model::ids::ServiceName;
+use quorate_model::level::FeatureLevel;
 use quorate_reconcile::front::{FrontRouter, RoutingInput};
 use quorate_state::catalogue::Listing;
 use tokio::sync::watch;
@@ -47,6 +48,8 @@ struct RouteWriter {
     /// Each task ends when an application listens at its endpoint.
     first_requests: BTreeMap<FrontEndpoint, AbortOnDropHandle<()>>,
     written: Option<(FrontRoutes, Arc<File>)>,
+    /// What the front's process understands. It may be older than this node.
+    process_level: FeatureLevel,
 }
 
 /// Writes the routes for a start. The instance's folder has to exist.
@@ -58,6 +61,7 @@ pub(crate) async fn write_first_routes(
     let folder = writer.folder.clone();
     spawn_blocking(move || remove_status(&folder)).await??;
     context.local_work.front_ports.announce_start(&start.id.slot);
+    writer.process_level = FeatureLevel::NEWEST;
     writer.update_routes().await.map(drop)
 }
 
@@ -111,7 +115,8 @@ impl RouteWriter {
     async fn resume(context: Arc<NodeContext>, start: StartInstance) -> Self {
         let folder = context.local_work.layout.instance_dir(&start.id.slot);
         let path = folder.clone();
-        let earlier = spawn_blocking(move || read_routes(&path)).await.ok().flatten();
+        let (earlier, status) =
+            spawn_blocking(move || (read_routes(&path), read_status(&path))).await.unwrap_or_default();
         let pair = derive_pair(&context.peers.secret, &start.spec)
             .map(|pair| FrontPair { certificate: pair.certificate, key: pair.key });
         let mut writer = Self {
@@ -124,6 +129,8 @@ impl RouteWriter {
             listings: BTreeMap::new(),
             first_requests: BTreeMap::new(),
             written: None,
+            process_level: status
+                .map_or(FeatureLevel::NEWEST, |status| FeatureLevel::of_release(&status.release)),
         };
         writer.watch_listings().await;
         writer
@@ -174,6 +181,11 @@ impl RouteWriter {
             inherits_ports: self.context.local_work.front_ports.is_held(&self.start.id.slot),
         };
         routes.pair = self.pair.clone();
+        // A change of this list restarts nothing, so the spec of the start may be out of date.
+        let newest = state.services.get(&spec.name).map_or(&spec, |service| &service.spec);
+        routes.trusted_proxies =
+            newest.front.iter().flat_map(|front| front.trusted_proxies.clone()).collect();
+        routes.limit_to_level(self.process_level);
         let mut problems = Vec::new();
         // An issuer needs only the names.
         if role != FrontRole::Issuer {
@@ -206,7 +218,7 @@ impl RouteWriter {
     }
 
     /// Shows the front that the node is alive, and returns the front's problems.
-    async fn exchange_status(&self) -> Vec<FrontProblem> {
+    async fn exchange_status(&mut self) -> Vec<FrontProblem> {
         let (folder, file) = (self.folder.clone(), self.written.as_ref().map(|(_, file)| file.clone()));
         let read = spawn_blocking(move || {
             if let Some(Err(error)) = file.map(|file| file.set_modified(SystemTime::now())) {
@@ -216,6 +228,7 @@ impl RouteWriter {
         });
         let Ok(Some(status)) = read.await else { return Vec::new() };
         self.context.local_work.traffic.add_reading(status.counts);
+        self.process_level = FeatureLevel::of_release(&status.release);
         let mut problems = status.problems;
         if status.release != env!("CARGO_PKG_VERSION") {
             problems.push(FrontProblem::OtherRelease { release: status.release });
