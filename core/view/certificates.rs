@@ -109,7 +109,7 @@ pub(super) fn add_to_explanation(
     } else if let Some(worst) =
         report.worst.first().filter(|it| it.state.is_trouble() && is_wildcard(&it.name))
     {
-        let condition = "you store a valid certificate for it as a secret that `quorate recipe caddy --certificate` names";
+        let condition = "you store a valid one as the secret of `quorate recipe caddy --certificate SECRET`";
         let what = format!("{} gets its certificate", worst.name);
         why.next.push(NextStepView { what, when_ms: None, condition: Some(condition.to_owned().into()) });
     } else if report.troubled > 0 {
