@@ -49,6 +49,12 @@ impl State {
         (FrontHandover::of(service.spec_of(claim.version))? == handover).then_some(handover)
     }
 
+    pub fn is_front_leaving(&self, slot: &SlotId, node: &NodeId) -> bool {
+        let mut claims = self.slots.get(slot).into_iter().flat_map(|record| &record.claims);
+        claims.any(|claim| claim.node == *node && claim.stop.is_some())
+            && self.find_front_handover(slot, node).is_none()
+    }
+
     /// The replicated databases and the servers of its own group that a service starts after, directly or through others.
     pub fn list_backing_services<'a>(&'a self, service: &'a ServiceRecord) -> Vec<&'a ServiceRecord> {
         let group = &service.spec.group;

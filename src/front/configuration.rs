@@ -10,7 +10,7 @@ use quorate_model::routes::Route;
 use serde_json::{Value, json};
 
 use crate::caddy::CaddyVersion;
-use crate::extra_lines::has_encoder;
+use crate::extra_lines::has_handler;
 use crate::hop::{HEALTH_PATH, HopProtocol, MAX_HEADER_BYTES};
 use crate::proxying::{CHAIN_VARIABLE, HopProxy};
 use crate::routing::RequestTarget;
@@ -20,6 +20,8 @@ pub(crate) const ADMIN_SOCKET: &str = "run/admin.sock";
 /// How long a visitor may take to send the headers of a request.
 const HEADER_TIMEOUT: &str = "30s";
 const IDLE_TIMEOUT: &str = "5m";
+/// In a longer list of hosts, Caddy 2.6 no longer ignores the case of a request's host.
+const MAX_MATCHED_HOSTS: usize = 100;
 
 /// The headers that an application may believe, so no visitor may send them. Many servers read `_` as `-`.
 const RESERVED_HEADERS: [&str; 8] = [
@@ -129,6 +131,7 @@ impl CaddyWiring {
             keeps_streams: self.version.keeps_streams(),
             passes_chain: !routes.trusted_proxies.is_empty(),
             raises_errors: false,
+            precedes_proxy: false,
         }
     }
 
@@ -149,12 +152,13 @@ impl CaddyWiring {
         };
         let mut proxy = self.describe_proxy(routes, target);
         if let Some(Some(extra)) = extra {
-            if has_encoder(extra) {
+            if has_handler(extra, "encode") {
                 handlers.extend(spare_streams());
             }
             // Without a root, `file_server` would publish the working directory, which has the private keys.
             handlers.extend([json!({"handler": "vars", "root": "run/nothing"}), extra.clone()]);
             proxy.raises_errors = !extra["errors"].is_null();
+            proxy.precedes_proxy = has_handler(&extra["errors"], "reverse_proxy");
         }
         handlers.push(proxy.build_handler());
         handlers
@@ -221,7 +225,9 @@ fn match_route(route: &Route, routes: &FrontRoutes, is_secure: bool) -> Value {
             taken.extend(service.redirects.iter().map(|redirect| &redirect.from));
         }
         taken.retain(|other| *other != host && other.ends_with(suffix) && is_plain_route(other));
-        matcher["not"] = json!([{"host": taken}]);
+        let taken = Vec::from_iter(taken);
+        matcher["not"] =
+            Value::from_iter(taken.chunks(MAX_MATCHED_HOSTS).map(|hosts| json!({"host": hosts})));
     }
     matcher
 }

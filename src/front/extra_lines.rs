@@ -87,10 +87,12 @@ fn close_side_connections(value: &mut Value) {
     }
 }
 
-pub(crate) fn has_encoder(value: &Value) -> bool {
+pub(crate) fn has_handler(value: &Value, name: &str) -> bool {
     match value {
-        Value::Array(items) => items.iter().any(has_encoder),
-        Value::Object(fields) => value["handler"] == "encode" || fields.values().any(has_encoder),
+        Value::Array(items) => items.iter().any(|item| has_handler(item, name)),
+        Value::Object(fields) => {
+            value["handler"] == name || fields.values().any(|field| has_handler(field, name))
+        }
         _ => false,
     }
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::caddy::load_configuration;
 use crate::configuration::{CaddyWiring, ExtraHandlers, is_guarded};
-use crate::extra_lines::{adapt_lines, has_encoder};
+use crate::extra_lines::{adapt_lines, has_handler};
 use crate::shared::SharedFront;
 
 pub(crate) struct CaddyLoader {
@@ -63,7 +63,8 @@ impl CaddyLoader {
             });
             routing.unguarded = unguarded.map(|(name, _)| name.clone()).collect();
             let stalling = self.accepted.iter().filter(|(_, handler)| {
-                !self.wiring.version.flushes_encoders() && handler.as_ref().is_some_and(has_encoder)
+                !self.wiring.version.flushes_encoders()
+                    && handler.as_ref().is_some_and(|lines| has_handler(lines, "encode"))
             });
             routing.stalling_encoders = stalling.map(|(name, _)| name.clone()).collect();
         });

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::hop::{
-    CHAIN_HEADER, CLOSING_HEADER, FAILURE_HEADER, GRPC_SOCKET, HTTP_SOCKET, HopProtocol, TARGET_HEADER,
+    CHAIN_HEADER, CLOSING_HEADER, FAILURE_HEADER, GRPC_SOCKET, HTTP_SOCKET, HopProtocol, QUERY_HEADER,
+    TARGET_HEADER,
 };
 use crate::routing::RequestTarget;
 
@@ -16,6 +17,8 @@ pub(crate) struct HopProxy<'a> {
     pub(crate) passes_chain: bool,
     /// True if the service's lines have `handle_errors`, which then also gets the hop's own 502 and 504.
     pub(crate) raises_errors: bool,
+    /// True if those lines pass an error on to a proxy. A connection to the hop that is opened late could then lead there.
+    pub(crate) precedes_proxy: bool,
 }
 
 impl HopProxy<'_> {
@@ -23,19 +26,19 @@ impl HopProxy<'_> {
         // gRPC-Web has another type, and is ordinary HTTP.
         let types = ["application/grpc", "application/grpc+*", "application/grpc;*"];
         let is_grpc = json!({"header": {"Content-Type": types}, "method": ["POST"]});
-        // A URI may not have these characters, so hyper refuses them. But scripts send them, and most servers accept them.
-        let is_unescaped = json!({"vars_regexp": {"{http.request.uri.query}": {"pattern": "[\"<>]"}}});
-        let escapes = [("\"", "%22"), ("<", "%3C"), (">", "%3E")]
-            .map(|(find, replace)| json!({"find": find, "replace": replace}));
         vec![
-            json!({"match": [is_unescaped], "handle": [{"handler": "rewrite", "uri_substring": escapes}]}),
             json!({"match": [is_grpc], "handle": [self.build_proxy(HopProtocol::Grpc)]}),
             json!({"handle": [self.build_proxy(HopProtocol::Http)]}),
         ]
     }
 
     pub(crate) fn build_proxy(&self, protocol: HopProtocol) -> Value {
-        let mut request = json!({TARGET_HEADER: [self.target.to_string()]});
+        let mut request =
+            json!({TARGET_HEADER: [self.target.to_string()], QUERY_HEADER: ["{http.request.uri.query}"]});
+        if matches!(self.target, RequestTarget::Service { .. }) {
+            // The service's lines may have set this header, and Caddy drops those that a visitor lists in `Connection`.
+            request["X-Real-Ip"] = json!(["{http.request.header.X-Real-Ip}"]);
+        }
         if self.passes_chain {
             request[CHAIN_HEADER] = json!([format!("{{http.vars.{CHAIN_VARIABLE}}}")]);
         }
@@ -46,7 +49,7 @@ impl HopProxy<'_> {
         });
         let (socket, transport) = match protocol {
             HopProtocol::Http => {
-                let keep_alive = json!({"max_idle_conns_per_host": 1024, "idle_timeout": "30s"});
+                let keep_alive = json!({"enabled": !self.precedes_proxy, "max_idle_conns_per_host": 1024, "idle_timeout": "30s"});
                 // Caddy asks the visitor for an announced body only once the hop has asked for it.
                 (
                     HTTP_SOCKET,
@@ -59,6 +62,7 @@ impl HopProxy<'_> {
             "handler": "reverse_proxy",
             "upstreams": [{"dial": format!("unix/{socket}")}],
             "headers": {"request": {"set": request}, "response": closing},
+            "rewrite": {"uri": "?"},
             "transport": transport,
         });
         if self.keeps_streams {

@@ -2,6 +2,7 @@
 //!
 //! So the front keeps accepting connections while its open requests finish, and closes its ports as late as it can. From then
 //! until the successor listens, attempts to connect are ignored instead of refused, and clients repeat them after a second.
+//! A front without a successor closes its ports at once, so that visitors try another host.
 
 use std::time::Duration;
 
@@ -9,9 +10,11 @@ use quorate_host::held_port::{HeldPort, PortTakers};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::caddy::ServingCaddy;
-use crate::open_requests::OpenRequests;
+use crate::open_requests::{OpenRequests, RequestBatch};
+use crate::shared::SharedFront;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const NEWS_TIME: Duration = Duration::from_millis(50);
 /// After this long without a request, no accepted connection is probably still on its way to one.
 const QUIET_TIME: Duration = Duration::from_millis(350);
 /// New visitors are not kept waiting for longer, whatever the grace is.
@@ -21,35 +24,39 @@ const EXIT_TIME: Duration = Duration::from_millis(300);
 
 pub(crate) async fn stop_serving(
     mut caddy: ServingCaddy,
-    requests: &OpenRequests,
+    front: &SharedFront,
     ports: [u16; 2],
-    grace: Duration,
 ) -> anyhow::Result<()> {
     let began = Instant::now();
+    let requests = &front.open_requests;
     let earlier = requests.take_batch();
-    let earlier_ended = async {
-        while !earlier.has_ended() {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    timeout_at(began + grace * 7 / 10, earlier_ended).await.ok();
-
-    // Closing a port resets the connections that have not been accepted yet, so Caddy first gets no new ones.
-    let _held = ports.map(|port| HeldPort::open(port, None, PortTakers::Later));
-    requests.closing.cancel();
-    earlier.cut_short();
-    let deadline = (began + grace.saturating_sub(EXIT_TIME)).min(Instant::now() + MAX_CLOSED_TIME);
-    let finish = async {
-        await_quiet(requests).await;
-        caddy.ask_to_stop()?;
-        // Caddy would wait some seconds for the idle connections of browsers.
-        tokio::select! {
-            status = caddy.wait() => status.map(drop),
-            () = await_quiet(requests) => Ok(()),
-        }
-    };
-    timeout_at(deadline, finish).await.unwrap_or(Ok(()))?;
+    // The node writes the routes and orders the stop side by side.
+    sleep(NEWS_TIME).await;
+    let instance = front.routes.borrow().instance.clone();
+    let grace = Duration::from_millis(instance.grace.0);
+    let mut deadline = began + grace.saturating_sub(EXIT_TIME);
+    let mut held = Vec::new();
+    if instance.is_leaving {
+        requests.closing.cancel();
+    } else {
+        timeout_at(began + grace * 7 / 10, await_end(&earlier)).await.ok();
+        // Closing a port resets the connections that have not been accepted yet, so Caddy first gets no new ones.
+        held.extend(ports.map(|port| HeldPort::open(port, None, PortTakers::Later)));
+        requests.closing.cancel();
+        earlier.cut_short();
+        deadline = deadline.min(Instant::now() + MAX_CLOSED_TIME);
+        timeout_at(deadline, await_quiet(requests)).await.ok();
+    }
+    caddy.ask_to_stop()?;
+    // Only Caddy knows when it has sent the end of each answer, and the files that it serves itself.
+    timeout_at(deadline, caddy.wait()).await.ok();
     Ok(caddy.kill().await?)
+}
+
+async fn await_end(requests: &RequestBatch) {
+    while !requests.has_ended() {
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 async fn await_quiet(requests: &OpenRequests) {

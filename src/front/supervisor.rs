@@ -117,10 +117,7 @@ impl FrontSupervisor<'_> {
             let mut has_failed = false;
             loop {
                 tokio::select! {
-                    _ = stop.recv() => {
-                        let grace = Duration::from_millis(routes.borrow().instance.grace.0);
-                        return stop_serving(caddy, &self.front.open_requests, self.ports, grace).await;
-                    }
+                    _ = stop.recv() => return stop_serving(caddy, self.front, self.ports).await,
                     status = caddy.wait() => bail!("Caddy has ended with {}", status?),
                     () = self.await_refusing(true) => break,
                     _ = routes.changed() => {}

@@ -67,6 +67,8 @@ pub struct FrontInstance {
     pub grace: Millis,
     /// True if the node kept the ports for visitors open while this instance started. They are then not in another program's use.
     pub inherits_ports: bool,
+    /// True if it has to stop, and no other front will take its place on this host.
+    pub is_leaving: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -32,16 +32,17 @@ pub(super) struct Download {
     ready: VecDeque<Result<Frame<Bytes>, BodyError>>,
     rest: Option<InstanceBody>,
     visit: Option<Visit>,
+    has_flushed: bool,
 }
 
 impl Download {
     pub(super) fn of_front(text: Bytes, visit: Visit) -> Self {
         let ready = VecDeque::from_iter((!text.is_empty()).then(|| Ok(Frame::data(text))));
-        Self { ready, rest: None, visit: Some(visit) }
+        Self { ready, visit: Some(visit), ..Self::default() }
     }
 
     pub(super) fn of_instance(rest: InstanceBody, visit: Visit) -> Self {
-        let mut download = Self { ready: VecDeque::new(), rest: Some(rest), visit: Some(visit) };
+        let mut download = Self { rest: Some(rest), visit: Some(visit), ..Self::default() };
         if download.rest.as_ref().is_some_and(|rest| rest.body.is_end_stream()) {
             download.finish();
         }
@@ -108,6 +109,12 @@ impl Body for Download {
             Some(frame) => Some(frame),
             None => ready!(self.poll_rest(context)),
         };
+        // hyper drops what it has not yet written when a body fails. If Caddy then got no byte, it would send the request again.
+        if matches!(frame, Some(Err(_))) && !std::mem::replace(&mut self.has_flushed, true) {
+            frame.into_iter().for_each(|error| self.ready.push_front(error));
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         match (&frame, &mut self.visit) {
             (Some(Ok(frame)), Some(visit)) => visit.add_bytes(count_bytes(frame) as u64),
             (Some(Err(_)), Some(visit)) => visit.mark_broken(),

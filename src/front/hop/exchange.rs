@@ -10,14 +10,15 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use quorate_model::front::ANSWER_TIMEOUT;
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncWriteExt, copy, split};
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::connection::{HopProtocol, InstanceConnection};
 use super::download::{Download, InstanceBody};
 use super::headers::{
-    identify_visitor, is_event_stream, remove_connection_headers, remove_http2_upgrade, set_mark,
+    identify_visitor, is_event_stream, remove_connection_headers, remove_http2_upgrade, restore_query,
+    set_mark,
 };
 use super::pace::REFUSED_LIMIT;
 use super::pages::FrontAnswer;
@@ -34,10 +35,14 @@ pub(super) const HOLD_LIMIT: Duration = Duration::from_secs(60);
 /// A request that waits checks this often whether it still should.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
+/// How long an instance may still send on an upgraded connection that its visitor has closed.
+const HALF_CLOSE_LIMIT: Duration = Duration::from_secs(5);
+
 static HELD_REQUESTS: Semaphore = Semaphore::const_new(4_096);
 
 pub(super) async fn answer(link: Arc<CaddyLink>, mut request: Request<Incoming>) -> Response<Download> {
     let front = &link.front;
+    let has_query = restore_query(&mut request).is_some();
     let headers = request.headers_mut();
     let written_target = headers.remove(TARGET_HEADER);
     let target = written_target.as_ref().and_then(|text| RequestTarget::parse(text.to_str().ok()?));
@@ -50,6 +55,7 @@ pub(super) async fn answer(link: Arc<CaddyLink>, mut request: Request<Incoming>)
             FrontAnswer::Healthy.respond(visit)
         }
         Some(RequestTarget::Health) => FrontAnswer::PartlyHealthy.respond(visit),
+        Some(_) if !has_query => FrontAnswer::LongAddress.respond(visit),
         Some(_) if request.method() == Method::CONNECT => FrontAnswer::Tunnel.respond(visit),
         Some(target) => {
             Exchange { link: &link, target, number: front.pools.draw_number(), visit }.run(request).await
@@ -131,6 +137,10 @@ impl Exchange<'_> {
             match upload.as_ref().map(|upload| upload.phase()) {
                 Some(UploadPhase::VisitorSilent) => return Err(FrontAnswer::VisitorSilent),
                 Some(UploadPhase::VisitorGone) => return Err(FrontAnswer::VisitorGone),
+                // Anybody can send the type of gRPC to any service, and that must not look like an outage.
+                _ if error.message().is_none() && admission.pool.may_lack_protocol() => {
+                    return Err(FrontAnswer::NoHttp2);
+                }
                 _ => instance.fail(),
             }
             // Only a read is repeated after it may have arrived, and only once, because it may be what crashes the instances.
@@ -213,6 +223,7 @@ impl Exchange<'_> {
 
     async fn pass_answer(self, answer: InstanceAnswer, may_be_encoded: bool) -> Response<Download> {
         let InstanceAnswer { response, instance, connection, mut silence, admission } = answer;
+        admission.pool.confirm_protocol();
         let mut visit = self.visit;
         let (mut head, body) = response.into_parts();
         visit.set_answer(head.status, AnswerSource::Application);
@@ -220,7 +231,12 @@ impl Exchange<'_> {
         silence.reset();
         let has_events = head.status.is_success() && is_event_stream(&head.headers);
         if has_events {
-            visit.mark_stream();
+            // A browser asks again when an event stream ends. Events that answer a POST are one long answer.
+            if visit.method == Method::GET {
+                visit.mark_stream();
+            } else {
+                visit.end_response_time();
+            }
             silence = InstanceSilence::new(None, None);
         }
         match self.link.protocol {
@@ -257,12 +273,20 @@ fn switch_protocols(caddy_side: OnUpgrade, answer: InstanceAnswer, mut visit: Vi
     tokio::spawn(async move {
         let _in_use = (instance, connection);
         let Ok((caddy_side, instance_side)) = tokio::try_join!(caddy_side, instance_side) else { return };
-        let (mut caddy_side, mut instance_side) = (TokioIo::new(caddy_side), TokioIo::new(instance_side));
+        let (mut from_visitor, mut to_visitor) = split(TokioIo::new(caddy_side));
+        let (mut from_instance, mut to_instance) = split(TokioIo::new(instance_side));
+        let upward = async {
+            copy(&mut from_visitor, &mut to_instance).await.ok();
+            to_instance.shutdown().await.ok();
+            sleep(HALF_CLOSE_LIMIT).await;
+        };
+        // A write to an instance that has gone never returns, so the end of its answers ends both directions.
         let copied = tokio::select! {
-            copied = copy_bidirectional(&mut caddy_side, &mut instance_side) => copied.ok(),
+            copied = copy(&mut from_instance, &mut to_visitor) => copied.ok(),
+            () = upward => None,
             () = poll_fn(|context| visit.poll_cut_short(context)) => None,
         };
-        visit.add_bytes(copied.map_or(0, |(_, to_visitor)| to_visitor));
+        visit.add_bytes(copied.unwrap_or(0));
     });
     *response.version_mut() = Version::HTTP_11;
     response.map(|_| Download::default())

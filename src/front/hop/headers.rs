@@ -2,16 +2,31 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use hyper::HeaderMap;
 use hyper::header::{
     CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, TRANSFER_ENCODING, UPGRADE,
 };
+use hyper::{HeaderMap, Request, Uri};
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use quorate_model::config::ClientNetwork;
 
-use super::CHAIN_HEADER;
+use super::{CHAIN_HEADER, QUERY_HEADER};
+
+const NOT_IN_QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'<').add(b'>');
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+
+/// Puts the query back into the URI, and escapes only what a URI may not have. Returns `None` if that makes it too long.
+pub(super) fn restore_query<B>(request: &mut Request<B>) -> Option<()> {
+    let Some(query) = request.headers_mut().remove(QUERY_HEADER).filter(|query| !query.is_empty()) else {
+        return Some(());
+    };
+    let whole = format!("{}?{}", request.uri().path(), percent_encode(query.as_bytes(), NOT_IN_QUERY));
+    let mut parts = request.uri().clone().into_parts();
+    parts.path_and_query = Some(whole.try_into().ok()?);
+    *request.uri_mut() = Uri::from_parts(parts).ok()?;
+    Some(())
+}
 
 /// Finds the visitor's address, and tells it to the application. A service's own lines may have set `X-Real-IP`.
 pub(super) fn identify_visitor(headers: &mut HeaderMap, trusted: &[ClientNetwork]) -> Option<IpAddr> {

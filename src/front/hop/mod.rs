@@ -33,6 +33,9 @@ pub(crate) const HEALTH_PATH: &str = "/.well-known/quorate/health";
 pub(crate) const HEALTH_HEADER: &str = "quorate-front";
 /// Has the request's [`RequestTarget`](crate::routing::RequestTarget).
 pub(crate) const TARGET_HEADER: &str = "quorate-front-target";
+/// Has the query, which Caddy takes out of the URI. Scripts send characters there that a URI may not have, such as the quotes
+/// of JSON. Most servers accept them, but hyper would refuse the request.
+pub(crate) const QUERY_HEADER: &str = "quorate-front-query";
 /// Has the `X-Forwarded-For` with which the request arrived, if the front trusts any proxy.
 pub(crate) const CHAIN_HEADER: &str = "quorate-front-chain";
 /// Asks Caddy to close the visitor's connection after this answer. Caddy's matchers need this name and the next in this case.

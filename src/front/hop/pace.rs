@@ -26,6 +26,8 @@ pub(super) enum DialMiss {
     Refused,
     /// The listen queue is full, or the host cannot be reached.
     Silent,
+    /// A connection has ended without an answer. That may be the fault of its request.
+    Broken,
 }
 
 #[derive(Debug, Default)]

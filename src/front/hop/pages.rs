@@ -31,6 +31,8 @@ pub(super) enum FrontAnswer {
     /// Nobody reads this answer.
     VisitorGone,
     Tunnel,
+    LongAddress,
+    NoHttp2,
 }
 
 impl FrontAnswer {
@@ -50,6 +52,10 @@ impl FrontAnswer {
             Self::InstanceSilent => (StatusCode::GATEWAY_TIMEOUT, "The application did not answer in time."),
             Self::VisitorSilent => (StatusCode::REQUEST_TIMEOUT, "The rest of the request did not arrive."),
             Self::VisitorGone => (StatusCode::BAD_REQUEST, "The request is incomplete."),
+            Self::LongAddress => (StatusCode::URI_TOO_LONG, "The address is too long."),
+            Self::NoHttp2 => {
+                (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "The application does not answer gRPC.")
+            }
             Self::Tunnel => (StatusCode::METHOD_NOT_ALLOWED, "This server opens no tunnels."),
         }
     }

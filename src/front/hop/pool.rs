@@ -4,7 +4,7 @@
 //! when the instance leaves the routes.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -40,8 +40,13 @@ impl ServicePools {
         }
         for (name, service) in &routes.services {
             let pools = by_service.entry(name.clone()).or_insert_with(|| {
-                [HopProtocol::Http, HopProtocol::Grpc]
-                    .map(|protocol| Arc::new(ServicePool { protocol, line: Mutex::default() }))
+                [HopProtocol::Http, HopProtocol::Grpc].map(|protocol| {
+                    Arc::new(ServicePool {
+                        protocol,
+                        has_answered: AtomicBool::new(false),
+                        line: Mutex::default(),
+                    })
+                })
             });
             pools.iter().for_each(|pool| pool.set_endpoints(&service.endpoints));
         }
@@ -125,10 +130,19 @@ impl RequestLine {
 
 pub(super) struct ServicePool {
     protocol: HopProtocol,
+    has_answered: AtomicBool,
     line: Mutex<RequestLine>,
 }
 
 impl ServicePool {
+    pub(super) fn confirm_protocol(&self) {
+        self.has_answered.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn may_lack_protocol(&self) -> bool {
+        self.protocol == HopProtocol::Grpc && !self.has_answered.load(Ordering::Relaxed)
+    }
+
     fn set_endpoints(self: &Arc<Self>, endpoints: &[FrontEndpoint]) {
         let mut line = lock(&self.line);
         line.instances.retain(|instance| endpoints.contains(&instance.key));
@@ -311,7 +325,7 @@ impl InstanceUse {
         self.pool.change_instance(&self.key, |line, index| {
             let instance = &mut line.instances[index];
             instance.idle.clear();
-            instance.pace.add_miss(DialMiss::Refused, Instant::now());
+            instance.pace.add_miss(DialMiss::Broken, Instant::now());
         });
     }
 }

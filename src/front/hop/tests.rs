@@ -187,6 +187,29 @@ async fn a_silent_instance_meets_the_timeout_before_and_within_its_answer() {
 }
 
 #[tokio::test]
+async fn an_answer_that_breaks_off_at_once_still_has_its_head() {
+    let hop = Hop::start();
+    let mut visitor = hop.send("GET /", "\r\n").await;
+    let (mut stream, _) = hop.accept().await;
+    stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n").await.unwrap();
+    assert_eq!(read_status(&mut visitor).await, "200");
+    assert_eq!(read_head(&mut visitor).await, "");
+}
+
+#[tokio::test]
+async fn an_upgraded_connection_ends_with_its_instance_while_the_visitor_still_sends() {
+    let hop = Hop::start();
+    let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
+    let mut visitor = hop.send("GET /", upgrade).await;
+    let (mut stream, _) = hop.accept().await;
+    stream.write_all(format!("HTTP/1.1 101 -\r\n{upgrade}").as_bytes()).await.unwrap();
+    assert_eq!(read_status(&mut visitor).await, "101");
+    drop(stream);
+    while visitor.write_all(&[0; 1024]).await.is_ok() {}
+    await_true(|| hop.read_counts().requests == 1).await;
+}
+
+#[tokio::test]
 async fn a_silent_visitor_meets_its_own_limit_and_is_not_the_instances_fault() {
     let hop = Hop::start();
     hop.route(|service| service.timeout = Some(Millis(10_000)));

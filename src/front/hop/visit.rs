@@ -30,8 +30,8 @@ pub(super) struct Visit {
     /// A request that belongs to no service is neither counted nor logged.
     pub(super) service: Option<ServiceName>,
     pub(super) instance: Option<Arc<FrontEndpoint>>,
+    pub(super) method: Method,
     visitor: Option<IpAddr>,
-    method: Method,
     host: Option<HeaderValue>,
     answer: Option<(StatusCode, AnswerSource)>,
     /// Set if the response time ends before the body does.

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-/// How long after the old front's grace the new one has to listen. After that, visitors are better off with another host.
+/// How soon a front has to start after the old one's grace, and to listen after its start. After that, visitors are better off with another host.
 const START_LIMIT: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -77,13 +77,15 @@ async fn await_successor(
 ) -> io::Result<()> {
     is_starting.wait_for(|is_starting| *is_starting).await.map_err(io::Error::other)?;
     held.iter().try_for_each(|port| port.set_takers(PortTakers::Later))?;
-    loop {
+    let deadline = Instant::now() + START_LIMIT;
+    while Instant::now() < deadline {
         let next = Instant::now() + PROBE_INTERVAL;
         let attempt = timeout_at(next, TcpStream::connect((Ipv4Addr::LOCALHOST, port))).await;
         // Caddy opens its other port at about the same time.
         sleep_until(next).await;
         if matches!(attempt, Ok(Ok(_))) {
-            return Ok(());
+            break;
         }
     }
+    Ok(())
 }

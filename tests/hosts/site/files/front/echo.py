@@ -24,8 +24,8 @@ cancelled: set[str] = set()
 class Request:
     def __init__(self, head: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         first, *lines = head.decode("latin-1").split("\r\n")[:-2]
-        self.method, target, _ = first.split(" ")
-        self.path, _, query = target.partition("?")
+        self.method, self.target, _ = first.split(" ")
+        self.path, _, query = self.target.partition("?")
         self.query = dict(parse_qsl(query))
         self.headers = {name.lower(): value for name, _, value in (line.partition(": ") for line in lines)}
         self.reader, self.writer = reader, writer
@@ -114,6 +114,8 @@ async def handle(request: Request) -> bool:
     elif request.path == "/wait":
         await request.reader.read()
         cancelled.add(request.query["id"])
+    elif request.path.startswith("/target"):
+        request.answer(request.target)
     elif request.path == "/cancelled":
         request.answer(" ".join(cancelled))
     else:

@@ -87,7 +87,14 @@ def check_downloads() -> None:
         expect("a range", (answer.status, answer.read()), (206, b"\1\2\3"))
     with get(PLAIN, "/bytes?size=25600000") as answer:
         expect("a download", answer.read() == bytes(range(256)) * 100_000, True)
-    expect("an unescaped query", curl('/?id={"a":<1>}', "-g").split()[2], '{"a":<1>}')
+
+
+def check_addresses() -> None:
+    for host in (PLAIN, PACKED):
+        for sent in ("/target//a%2Fb/../c;d?x=%2f&x=a+b;c", "/target?", '/target//a?q={"a":<1>}&{http.request.host}'):
+            with get(host, sent) as answer:
+                expect("the address", answer.read().decode(), sent.replace('"', "%22").replace("<1>", "%3C1%3E"))
+    expect("a gRPC call to HTTP/1.1", curl("/", "-H", "Content-Type: application/grpc", "-d", "", "-w", "%{http_code}")[-3:], "505")
 
 
 def check_leaving() -> None:
@@ -132,5 +139,5 @@ def check_malformed() -> None:
             expect("the next request", answer.read().decode(), f"{host.removesuffix('.example')} GET next 0 0")
 
 
-for check in (check_streams, check_websockets, check_uploads, check_downloads, check_leaving, check_malformed):
+for check in (check_streams, check_websockets, check_uploads, check_downloads, check_addresses, check_leaving, check_malformed):
     check()
