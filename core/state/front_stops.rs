@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::front::{HTTP_PORT, HTTPS_PORT};
+use quorate_model::front::{FrontStop, HTTP_PORT, HTTPS_PORT};
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Version};
 use quorate_model::routes::HOST_LABEL;
 use quorate_model::spec::{ServiceSpec, Workload};
@@ -27,6 +27,9 @@ pub struct FrontHandover {
 }
 
 impl FrontHandover {
+    /// The time from the stop order to the signal, in which the front asks its visitors to close their connections.
+    pub const NOTICE: Millis = Millis(3_000);
+
     fn of(spec: &ServiceSpec) -> Option<Self> {
         let Workload::Process(process) = &spec.workload else { return None };
         let ports = spec.ports_by_name(&[]);
@@ -49,10 +52,9 @@ impl State {
         (FrontHandover::of(service.spec_of(claim.version))? == handover).then_some(handover)
     }
 
-    pub fn is_front_leaving(&self, slot: &SlotId, node: &NodeId) -> bool {
-        let mut claims = self.slots.get(slot).into_iter().flat_map(|record| &record.claims);
-        claims.any(|claim| claim.node == *node && claim.stop.is_some())
-            && self.find_front_handover(slot, node).is_none()
+    pub fn find_front_stop(&self, slot: &SlotId, node: &NodeId) -> Option<FrontStop> {
+        self.slots.get(slot)?.claims.iter().find(|claim| claim.node == *node && claim.stop.is_some())?;
+        Some(self.find_front_handover(slot, node).map_or(FrontStop::Leaves, |_| FrontStop::IsReplaced))
     }
 
     /// The replicated databases and the servers of its own group that a service starts after, directly or through others.

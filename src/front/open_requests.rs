@@ -8,21 +8,36 @@ use tokio_util::sync::CancellationToken;
 
 #[derive(Default)]
 pub(crate) struct OpenRequests {
-    /// Cancelled once the front takes no new connections. Streams then end, and so does each connection after its answer.
+    /// Cancelled once the front takes no new connections. Streams then end.
     pub(crate) closing: CancellationToken,
     newest: Mutex<RequestBatch>,
+    /// While the front is about to be replaced: the requests from before it learnt that.
+    before_notice: Mutex<Option<RequestBatch>>,
     arrivals: AtomicU64,
 }
 
 impl OpenRequests {
     pub(crate) fn add(&self) -> OpenRequest {
         self.arrivals.fetch_add(1, Ordering::Relaxed);
-        OpenRequest(lock(&self.newest).0.clone())
+        OpenRequest(Arc::clone(&*lock(&self.newest).0))
     }
 
-    /// Returns the requests that have arrived since the last call. Later ones form a new batch.
-    pub(crate) fn take_batch(&self) -> RequestBatch {
-        std::mem::take(&mut lock(&self.newest))
+    pub(crate) fn set_notice(&self, has_notice: bool) {
+        let mut earlier = lock(&self.before_notice);
+        *earlier =
+            has_notice.then(|| earlier.take().unwrap_or_else(|| std::mem::take(&mut lock(&self.newest))));
+    }
+
+    /// Returns the requests from before the notice, or from before now if there was none.
+    pub(crate) fn find_earlier(&self) -> RequestBatch {
+        self.set_notice(true);
+        lock(&self.before_notice).clone().unwrap_or_default()
+    }
+
+    /// True if each connection should be closed after its answer. An idle connection cannot be closed safely, because its
+    /// client may be sending a request at that moment.
+    pub(crate) fn closes_connections(&self) -> bool {
+        lock(&self.before_notice).is_some()
     }
 
     pub(crate) fn count_arrivals(&self) -> u64 {
@@ -35,12 +50,12 @@ impl OpenRequests {
     }
 }
 
-#[derive(Default)]
-pub(crate) struct RequestBatch(Arc<CancellationToken>);
+#[derive(Default, Clone)]
+pub(crate) struct RequestBatch(Arc<Arc<CancellationToken>>);
 
 impl RequestBatch {
     pub(crate) fn has_ended(&self) -> bool {
-        Arc::strong_count(&self.0) == 1
+        Arc::strong_count(&*self.0) == 1
     }
 
     pub(crate) fn cut_short(&self) {

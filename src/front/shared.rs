@@ -51,6 +51,9 @@ impl SharedFront {
     pub(crate) fn set_routes(&self, routes: FrontRoutes) {
         self.pools.set_routes(&routes);
         self.counter.set_routes(&routes);
+        if routes.instance.stop.is_some() || self.routes.borrow().instance.stop.is_some() {
+            self.open_requests.set_notice(routes.instance.stop.is_some());
+        }
         self.routes.send_replace(Arc::new(routes.clone()));
         self.routing.send_modify(|routing| routing.set_routes(routes));
     }

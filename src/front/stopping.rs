@@ -1,12 +1,14 @@
 //! Stops a front so that its visitors notice little. The successor starts only when this process has ended.
 //!
-//! So the front keeps accepting connections while its open requests finish, and closes its ports as late as it can. From then
+//! The node gives notice some seconds before its signal, and from then on each answer closes its connection.
+//! The front keeps accepting connections while its open requests finish, and closes its ports as late as it can. From then
 //! until the successor listens, attempts to connect are ignored instead of refused, and clients repeat them after a second.
 //! A front without a successor closes its ports at once, so that visitors try another host.
 
 use std::time::Duration;
 
 use quorate_host::held_port::{HeldPort, PortTakers};
+use quorate_model::front::FrontStop;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::caddy::ServingCaddy;
@@ -17,6 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const NEWS_TIME: Duration = Duration::from_millis(50);
 /// After this long without a request, no accepted connection is probably still on its way to one.
 const QUIET_TIME: Duration = Duration::from_millis(350);
+/// This much of the grace is kept for the requests that arrive last.
+const LAST_REQUESTS_TIME: Duration = Duration::from_millis(3_500);
 /// New visitors are not kept waiting for longer, whatever the grace is.
 const MAX_CLOSED_TIME: Duration = Duration::from_secs(5);
 /// What is left of the grace for the last counts and lines of the log.
@@ -29,17 +33,17 @@ pub(crate) async fn stop_serving(
 ) -> anyhow::Result<()> {
     let began = Instant::now();
     let requests = &front.open_requests;
-    let earlier = requests.take_batch();
+    let earlier = requests.find_earlier();
     // The node writes the routes and orders the stop side by side.
     sleep(NEWS_TIME).await;
     let instance = front.routes.borrow().instance.clone();
     let grace = Duration::from_millis(instance.grace.0);
     let mut deadline = began + grace.saturating_sub(EXIT_TIME);
     let mut held = Vec::new();
-    if instance.is_leaving {
+    if instance.stop == Some(FrontStop::Leaves) {
         requests.closing.cancel();
     } else {
-        timeout_at(began + grace * 7 / 10, await_end(&earlier)).await.ok();
+        timeout_at(began + grace.saturating_sub(LAST_REQUESTS_TIME), await_end(&earlier)).await.ok();
         // Closing a port resets the connections that have not been accepted yet, so Caddy first gets no new ones.
         held.extend(ports.map(|port| HeldPort::open(port, None, PortTakers::Later)));
         requests.closing.cancel();

@@ -14,7 +14,8 @@ mod traffic;
 pub use self::access::AccessLineClock;
 pub use self::counts::{FrontCounts, MAX_COUNTED_SERVICES, RESPONSE_BOUNDS_MS, RequestCounts};
 pub use self::routes::{
-    FrontEndpoint, FrontInstance, FrontIssuer, FrontLogin, FrontPair, FrontRoutes, RoutedService, WwwRedirect,
+    FrontEndpoint, FrontInstance, FrontIssuer, FrontLogin, FrontPair, FrontRoutes, FrontStop, RoutedService,
+    WwwRedirect,
 };
 pub use self::spec::{FrontRole, FrontSpec};
 pub use self::status::{FrontProblem, FrontStatus};

@@ -67,8 +67,16 @@ pub struct FrontInstance {
     pub grace: Millis,
     /// True if the node kept the ports for visitors open while this instance started. They are then not in another program's use.
     pub inherits_ports: bool,
-    /// True if it has to stop, and no other front will take its place on this host.
-    pub is_leaving: bool,
+    /// Set once it has been ordered to stop.
+    pub stop: Option<FrontStop>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FrontStop {
+    /// Another front will take its place on this host.
+    IsReplaced,
+    Leaves,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

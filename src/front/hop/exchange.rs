@@ -62,7 +62,7 @@ pub(super) async fn answer(link: Arc<CaddyLink>, mut request: Request<Incoming>)
         }
         None => FrontAnswer::UnknownName.respond(visit),
     };
-    if front.open_requests.closing.is_cancelled() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+    if front.open_requests.closes_connections() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         set_mark(response.headers_mut(), CLOSING_HEADER);
     }
     if written_target.is_none() && link.protocol == HopProtocol::Http {

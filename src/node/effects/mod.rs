@@ -17,6 +17,7 @@ use quorate_host::system::wall_now;
 use quorate_model::effect::Effect;
 use quorate_model::ids::SlotId;
 use quorate_model::units::Millis;
+use quorate_state::FrontHandover;
 use quorate_view::effect_span;
 
 use crate::context::NodeContext;
@@ -150,6 +151,8 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             }
             let handover = context.applied_state().find_front_handover(&stop.slot, context.node_id());
             if let Some(handover) = handover {
+                tokio::time::sleep(Duration::from_millis(FrontHandover::NOTICE.0.saturating_sub(linger.0)))
+                    .await;
                 local_work.front_ports.hold(&stop.slot, handover, Duration::from_millis(stop.grace.0)).await;
             }
             instances()?.stop_instance(stop).await

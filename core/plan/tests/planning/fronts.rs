@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_model::front::RoutedService;
+use quorate_model::front::{FrontStop, RoutedService};
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::Health;
 use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_services};
@@ -135,10 +135,8 @@ fn a_front_hands_its_ports_over_in_a_restart_but_not_when_it_is_stopped() {
             for (slot, claim) in world.state.claims_of(&service) {
                 let ports = world.state.find_front_handover(slot, &claim.node).map(|handover| handover.ports);
                 assert_eq!(ports, expected.filter(|_| claim.stop.is_some()));
-                assert_eq!(
-                    world.state.is_front_leaving(slot, &claim.node),
-                    claim.stop.is_some() && expected.is_none()
-                );
+                let stop = expected.map_or(FrontStop::Leaves, |_| FrontStop::IsReplaced);
+                assert_eq!(world.state.find_front_stop(slot, &claim.node), claim.stop.as_ref().map(|_| stop));
                 stops.extend(claim.stop.as_ref().map(|_| claim.node.clone()));
             }
             world.obey();

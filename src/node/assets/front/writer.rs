@@ -179,7 +179,7 @@ impl RouteWriter {
             ports: spec.ports_by_name(&[]),
             grace: spec.stop.grace,
             inherits_ports: self.context.local_work.front_ports.is_held(&self.start.id.slot),
-            is_leaving: state.is_front_leaving(&self.start.id.slot, self.context.node_id()),
+            stop: state.find_front_stop(&self.start.id.slot, self.context.node_id()),
         };
         routes.pair = self.pair.clone();
         // A change of this list restarts nothing, so the spec of the start may be out of date.

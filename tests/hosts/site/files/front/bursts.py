@@ -65,6 +65,8 @@ class Visitor:
             await self.exchange(number, method, size, has_chunks)
         except (OSError, EOFError, ValueError, IndexError) as error:
             faults.append(f"{time.strftime('%T')} {method} {number} for {self.name} at {self.address}: {error!r}")
+            if len(faults) <= 20:
+                print(faults[-1], flush=True)
             self.close()
 
 
@@ -87,7 +89,7 @@ def main() -> None:
     twice = sum(count > 1 for count in arrived.values())
     lost = len(changes - arrived.keys())
     print(f"{sent} requests, {len(faults)} failed or crossed; of {len(changes)} changes, {twice} arrived twice and {lost} never")
-    print(f"the longest burst took {longest:.1f} s", *faults[:20], sep="\n")
+    print(f"the longest burst took {longest:.1f} s")
     sys.exit(1 if faults or twice or lost else 0)
 
 
