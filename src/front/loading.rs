@@ -51,6 +51,7 @@ impl CaddyLoader {
         let candidates = self.adapt_new_lines(&routes).await;
         let outcome = self.load_candidates(&routes, candidates).await;
         front.routing.send_modify(|routing| {
+            routing.is_half_duplex = !self.wiring.version.has_full_duplex();
             routing.closed.clear();
             for (name, service) in routes.services.iter().filter(|(_, service)| is_guarded(service)) {
                 let loaded = self.loaded.as_ref().and_then(|(_, loaded)| loaded.services.get(name));

@@ -47,8 +47,10 @@ impl HopProxy<'_> {
             "set": {"Connection": ["close"]},
             "delete": [CLOSING_HEADER],
         });
-        let (socket, transport) = match protocol {
+        let (socket, mut transport) = match protocol {
             HopProtocol::Http => {
+                // Without this header, hyper would drop the trailers of an answer.
+                request["Te"] = json!(["trailers"]);
                 let keep_alive = json!({"enabled": !self.precedes_proxy, "max_idle_conns_per_host": 1024, "idle_timeout": "30s"});
                 // Caddy asks the visitor for an announced body only once the hop has asked for it.
                 (
@@ -58,6 +60,8 @@ impl HopProxy<'_> {
             }
             HopProtocol::Grpc => (GRPC_SOCKET, json!({"protocol": "http", "versions": ["h2c", "2"]})),
         };
+        // Go would ask for gzip on behalf of a visitor who has not, and unpack the answer.
+        transport["compression"] = json!(false);
         let mut proxy = json!({
             "handler": "reverse_proxy",
             "upstreams": [{"dial": format!("unix/{socket}")}],

@@ -81,6 +81,8 @@ pub(crate) struct FrontRouting {
     pub(crate) expected: BTreeSet<ServiceName>,
     /// The services whose lines compress answers, if this Caddy's compressor holds streams back.
     pub(crate) stalling_encoders: BTreeSet<ServiceName>,
+    /// True if this Caddy cannot read a request over HTTP/1.1 while it answers.
+    pub(crate) is_half_duplex: bool,
     by_host: BTreeMap<String, ServiceName>,
     by_name: BTreeMap<String, ServiceName>,
     redirects: BTreeMap<String, (String, ServiceName)>,

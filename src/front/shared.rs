@@ -1,5 +1,6 @@
 //! What the tasks of a front share, and the task that keeps it in step with the node's file.
 
+use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -57,6 +58,11 @@ impl SharedFront {
         self.routes.send_replace(Arc::new(routes.clone()));
         self.routing.send_modify(|routing| routing.set_routes(routes));
     }
+}
+
+pub(crate) fn log(line: &str) {
+    // A full log must not stop the front.
+    writeln!(std::io::stderr(), "{line}").ok();
 }
 
 pub(crate) fn read_routes() -> anyhow::Result<FrontRoutes> {

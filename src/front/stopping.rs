@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::caddy::ServingCaddy;
 use crate::open_requests::{OpenRequests, RequestBatch};
-use crate::shared::SharedFront;
+use crate::shared::{SharedFront, log};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const NEWS_TIME: Duration = Duration::from_millis(50);
@@ -45,7 +45,14 @@ pub(crate) async fn stop_serving(
     } else {
         timeout_at(began + grace.saturating_sub(LAST_REQUESTS_TIME), await_end(&earlier)).await.ok();
         // Closing a port resets the connections that have not been accepted yet, so Caddy first gets no new ones.
-        held.extend(ports.map(|port| HeldPort::open(port, None, PortTakers::Later)));
+        for port in ports {
+            match HeldPort::open(port, None, PortTakers::Later) {
+                Ok(port) => held.push(port),
+                Err(error) => {
+                    log(&format!("port {port} cannot be held, so the stop may reset connections: {error}"))
+                }
+            }
+        }
         requests.closing.cancel();
         earlier.cut_short();
         deadline = deadline.min(Instant::now() + MAX_CLOSED_TIME);

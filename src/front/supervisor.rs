@@ -1,6 +1,5 @@
 //! The main loop of a front that serves visitors. It runs one Caddy, except while it refuses connections.
 
-use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -26,7 +25,7 @@ use crate::configuration::CaddyWiring;
 use crate::hop::{GRPC_SOCKET, HTTP_SOCKET, HopProtocol, serve_hop};
 use crate::loading::CaddyLoader;
 use crate::refusal::{ask_front, watch_ability};
-use crate::shared::{FrontAbility, SharedFront, follow_routes};
+use crate::shared::{FrontAbility, SharedFront, follow_routes, log};
 use crate::stopping::stop_serving;
 
 /// Holds the sockets. The umask closes it to other accounts.
@@ -176,9 +175,4 @@ impl FrontSupervisor<'_> {
 
 fn write_status(status: &FrontStatus) -> std::io::Result<()> {
     replace_file(Path::new(STATUS_FILE), &serde_json::to_vec(status)?, Durability::Unsynced)
-}
-
-fn log(line: &str) {
-    // A full log must not stop the front.
-    writeln!(std::io::stderr(), "{line}").ok();
 }

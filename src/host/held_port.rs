@@ -12,6 +12,10 @@ use std::os::unix::fs::fchown;
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
 
+/// A socket drops the packets whose time to live is below its minimum, and every router lowers that time. A socket filter
+/// would be plainer, but newer kernels allow one on a TCP socket only with `CAP_NET_ADMIN`.
+const UNREACHED_TTL: libc::c_int = 255;
+
 /// Which socket of the port gets new connections. A socket that is alone gets them in any case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PortTakers {
@@ -32,6 +36,7 @@ impl HeldPort {
         let (socket, address) = match open_socket(AddressFamily::INET6) {
             Ok(socket) => {
                 sockopt::set_ipv6_v6only(&socket, false)?;
+                set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_MINHOPCOUNT, &UNREACHED_TTL)?;
                 (socket, SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))
             }
             Err(_) => (open_socket(AddressFamily::INET)?, SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))),
@@ -41,8 +46,7 @@ impl HeldPort {
         }
         sockopt::set_socket_reuseaddr(&socket, true)?;
         sockopt::set_socket_reuseport(&socket, true)?;
-        // A filter returns how many bytes of a packet to keep.
-        attach_constant(&socket, libc::SO_ATTACH_FILTER, 0)?;
+        set_option(&socket, libc::IPPROTO_IP, libc::IP_MINTTL, &UNREACHED_TTL)?;
         bind(&socket, &address)?;
         listen(&socket, 1)?;
         let held = Self(socket);
@@ -51,21 +55,19 @@ impl HeldPort {
     }
 
     pub fn set_takers(&self, takers: PortTakers) -> io::Result<()> {
-        attach_constant(&self.0, libc::SO_ATTACH_REUSEPORT_CBPF, takers as u32)
+        let code = (libc::BPF_RET | libc::BPF_K) as u16;
+        let mut only_instruction = libc::sock_filter { code, jt: 0, jf: 0, k: takers as u32 };
+        let program = libc::sock_fprog { len: 1, filter: &raw mut only_instruction };
+        set_option(&self.0, libc::SOL_SOCKET, libc::SO_ATTACH_REUSEPORT_CBPF, &program)
     }
 }
 
-/// Attaches a classic BPF program that only returns `result`.
-#[expect(unsafe_code, reason = "rustix cannot attach a program to a socket")]
-fn attach_constant(socket: &OwnedFd, option: libc::c_int, result: u32) -> io::Result<()> {
-    let mut instruction =
-        libc::sock_filter { code: (libc::BPF_RET | libc::BPF_K) as u16, jt: 0, jf: 0, k: result };
-    let program = libc::sock_fprog { len: 1, filter: &raw mut instruction };
-    let size = size_of_val(&program) as libc::socklen_t;
-    // SAFETY: both pointers are valid during the call, and the kernel copies the program.
-    let outcome = unsafe {
-        libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, option, (&raw const program).cast(), size)
-    };
+#[expect(unsafe_code, reason = "rustix lacks these options")]
+fn set_option<T>(socket: &OwnedFd, level: libc::c_int, option: libc::c_int, value: &T) -> io::Result<()> {
+    let size = size_of::<T>() as libc::socklen_t;
+    // SAFETY: the value is valid during the call, and the kernel only reads it.
+    let outcome =
+        unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, (&raw const *value).cast(), size) };
     if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
@@ -79,7 +81,7 @@ mod tests {
 
     fn start_server(port: u16) -> HeldPort {
         let server = HeldPort::open(port, None, PortTakers::Later).unwrap();
-        attach_constant(&server.0, libc::SO_ATTACH_FILTER, u32::MAX).unwrap();
+        set_option(&server.0, libc::IPPROTO_IP, libc::IP_MINTTL, &0).unwrap();
         listen(&server.0, 64).unwrap();
         server
     }

@@ -73,7 +73,9 @@ impl InstanceConnection {
             HopProtocol::Http => {
                 let mut builder = http1::Builder::new();
                 builder.max_buf_size(BUFFER_BYTES).max_headers(MAX_HEADERS).title_case_headers(true);
-                builder.allow_spaces_after_header_name_in_responses(true);
+                builder
+                    .allow_spaces_after_header_name_in_responses(true)
+                    .ignore_invalid_headers_in_responses(true);
                 builder.allow_obsolete_multiline_headers_in_responses(true);
                 let (sender, connection) = builder.handshake(io).await?;
                 (RequestSender::Http(sender), tokio::spawn(async { drop(connection.with_upgrades().await) }))

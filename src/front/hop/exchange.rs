@@ -4,8 +4,8 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::body::Incoming;
-use hyper::header::{ACCEPT_ENCODING, CONNECTION, CONTENT_ENCODING, HeaderValue};
+use hyper::body::{Body, Incoming};
+use hyper::header::{ACCEPT_ENCODING, CONNECTION, CONTENT_ENCODING, HeaderValue, TE};
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
@@ -38,6 +38,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an instance may still send on an upgraded connection that its visitor has closed.
 const HALF_CLOSE_LIMIT: Duration = Duration::from_secs(5);
 
+/// Caddy reads such an answer together with its head.
+const SHORT_ANSWER_BYTES: u64 = 2_048;
+
 static HELD_REQUESTS: Semaphore = Semaphore::const_new(4_096);
 
 pub(super) async fn answer(link: Arc<CaddyLink>, mut request: Request<Incoming>) -> Response<Download> {
@@ -48,6 +51,9 @@ pub(super) async fn answer(link: Arc<CaddyLink>, mut request: Request<Incoming>)
     let target = written_target.as_ref().and_then(|text| RequestTarget::parse(text.to_str().ok()?));
     let visitor = identify_visitor(headers, &front.routing.borrow().routes.trusted_proxies);
     remove_http2_upgrade(headers);
+    if link.protocol == HopProtocol::Http {
+        headers.remove(TE);
+    }
     let visit = Visit::begin(front.clone(), &request, visitor);
     let request = Upload::wrap(request, link.protocol);
     let mut response = match target {
@@ -78,6 +84,7 @@ struct Admission {
     holds: bool,
     timeout: Duration,
     has_stalling_encoder: bool,
+    is_half_duplex: bool,
 }
 
 struct InstanceAnswer {
@@ -99,6 +106,7 @@ impl Exchange<'_> {
     async fn run(mut self, mut request: Request<Upload>) -> Response<Download> {
         let upgrade = request.extensions_mut().remove::<OnUpgrade>();
         let may_be_encoded = request.headers().contains_key(ACCEPT_ENCODING);
+        let upload = request.body().watch();
         let answer = match self.forward(request).await {
             Ok(answer) => answer,
             Err(own) => return own.respond(self.visit),
@@ -108,6 +116,11 @@ impl Exchange<'_> {
                 Some(upgrade) => switch_protocols(upgrade, answer, self.visit),
                 None => FrontAnswer::NoAnswer.respond(self.visit),
             };
+        }
+        let is_short =
+            answer.response.body().size_hint().exact().is_some_and(|bytes| bytes <= SHORT_ANSWER_BYTES);
+        if let Some(upload) = upload.filter(|_| answer.admission.is_half_duplex && !is_short) {
+            upload.await_settled().await;
         }
         self.pass_answer(answer, may_be_encoded).await
     }
@@ -171,6 +184,7 @@ impl Exchange<'_> {
         Ok(Admission {
             pool: pool.ok_or(FrontAnswer::UnknownName)?,
             holds: service.holds,
+            is_half_duplex: routing.is_half_duplex && self.link.protocol == HopProtocol::Http,
             timeout: Duration::from_millis(service.timeout.unwrap_or(ANSWER_TIMEOUT).0),
             has_stalling_encoder: name.is_some_and(|name| routing.stalling_encoders.contains(name)),
         })
@@ -227,6 +241,9 @@ impl Exchange<'_> {
         let mut visit = self.visit;
         let (mut head, body) = response.into_parts();
         visit.set_answer(head.status, AnswerSource::Application);
+        if head.status.is_server_error() {
+            instance.count_error();
+        }
         remove_connection_headers(&mut head.headers);
         silence.reset();
         let has_events = head.status.is_success() && is_event_stream(&head.headers);

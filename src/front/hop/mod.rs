@@ -43,7 +43,7 @@ pub(crate) const CLOSING_HEADER: &str = "Quorate-Front-Closing";
 /// Marks a 502 or 504 as the front's own.
 pub(crate) const FAILURE_HEADER: &str = "Quorate-Front-Failure";
 
-/// Caddy refuses a request with larger headers, and the hop an answer.
+/// Caddy refuses a request with larger headers.
 pub(crate) const MAX_HEADER_BYTES: usize = 64 * 1024;
 const MAX_HEADERS: usize = 500;
 /// What one direction of a connection may keep in memory. It has room for the headers that Caddy adds.

@@ -20,6 +20,7 @@ use super::pace::{DialMiss, DialPace};
 /// Shorter than the limit of any usual server, such as gunicorn's two seconds, so that no request is sent into a connection
 /// that the server is just closing. It also leaves few connections to a host that dies.
 const IDLE_LIMIT: Duration = Duration::from_millis(750);
+const ERROR_PERIOD: Duration = Duration::from_secs(1);
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 
 /// A request's place in the line, which it keeps when it is repeated.
@@ -71,9 +72,19 @@ struct PooledInstance {
     open_requests: usize,
     attempts: usize,
     pace: DialPace,
+    /// When the present period began, and the server errors in it.
+    errors: (Instant, usize),
 }
 
 impl PooledInstance {
+    /// An instance that fails at once has no open requests, and would attract all of them. So its errors count too.
+    fn measure_load(&self) -> usize {
+        let (since, errors) = self.errors;
+        self.open_requests
+            + self.attempts
+            + if errors > 0 && since.elapsed() < ERROR_PERIOD { errors } else { 0 }
+    }
+
     fn take_idle(&mut self, now: Instant) -> Option<InstanceConnection> {
         while let Some((used, connection)) = self.idle.pop() {
             if now < used + IDLE_LIMIT && connection.is_ready() {
@@ -123,7 +134,7 @@ impl RequestLine {
         });
         usable.min_by_key(|index| {
             let instance = &self.instances[*index];
-            (instance.pace.has_missed(), instance.open_requests + instance.attempts)
+            (instance.pace.has_missed(), instance.measure_load())
         })
     }
 }
@@ -156,6 +167,7 @@ impl ServicePool {
                     open_requests: 0,
                     attempts: 0,
                     pace,
+                    errors: (Instant::now(), 0),
                 });
             }
         }
@@ -304,6 +316,14 @@ pub(super) struct InstanceUse {
 impl InstanceUse {
     pub(super) fn endpoint(&self) -> Arc<FrontEndpoint> {
         self.key.clone()
+    }
+
+    pub(super) fn count_error(&self) {
+        self.pool.change_instance(&self.key, |line, index| {
+            let (since, errors) = line.instances[index].errors;
+            line.instances[index].errors =
+                if since.elapsed() < ERROR_PERIOD { (since, errors + 1) } else { (Instant::now(), 1) };
+        });
     }
 
     /// The answer is complete, so the connection may carry another request.

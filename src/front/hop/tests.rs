@@ -210,6 +210,33 @@ async fn an_upgraded_connection_ends_with_its_instance_while_the_visitor_still_s
 }
 
 #[tokio::test]
+async fn an_instance_that_fails_at_once_does_not_attract_the_requests() {
+    let hop = Hop::start();
+    let failing = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = failing.local_addr().unwrap().port();
+    hop.route(|service| service.endpoints.push(FrontEndpoint { port, ..service.endpoints[0].clone() }));
+    let mut open = Vec::new();
+    let mut errors = 0;
+    for _ in 0..10 {
+        let mut visitor = hop.send("GET /", "\r\n").await;
+        let (is_failing, accepted) = tokio::select! {
+            accepted = failing.accept() => (true, accepted),
+            accepted = hop.application.accept() => (false, accepted),
+        };
+        let (mut stream, _) = accepted.unwrap();
+        read_head(&mut stream).await;
+        if is_failing {
+            stream.write_all(b"HTTP/1.0 500 -\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+            assert_eq!(read_status(&mut visitor).await, "500");
+            errors += 1;
+        }
+        open.push((visitor, stream));
+    }
+    // The errors are forgotten once a second, which may happen once in this test.
+    assert!(errors <= 8, "{errors}");
+}
+
+#[tokio::test]
 async fn a_silent_visitor_meets_its_own_limit_and_is_not_the_instances_fault() {
     let hop = Hop::start();
     hop.route(|service| service.timeout = Some(Millis(10_000)));

@@ -19,6 +19,8 @@ use super::connection::HopProtocol;
 pub(super) const UPLOAD_SILENCE: Duration = Duration::from_secs(60);
 /// Many servers never answer `Expect: 100-continue`, and a client would itself wait for a second.
 const CONTINUE_LIMIT: Duration = Duration::from_millis(250);
+const SETTLING_TIME: Duration = Duration::from_millis(20);
+const SETTLING_LIMIT: Duration = Duration::from_millis(500);
 /// How long the rest of a body is read that the instance does not want.
 const DISCARD_LIMIT: Duration = Duration::from_secs(5);
 
@@ -47,6 +49,20 @@ pub(super) struct UploadWatch(Arc<Mutex<(UploadPhase, Option<Waker>)>>);
 impl UploadWatch {
     pub(super) fn phase(&self) -> UploadPhase {
         lock(&self.0).0
+    }
+
+    /// Caddy before 2.8 closes the body of an HTTP/1.1 request when the answer begins. If it has not yet seen the end of that
+    /// body, it then cuts the answer short. So a fast answer waits for a moment after the body's last byte.
+    pub(super) async fn await_settled(&self) {
+        let began = Instant::now();
+        while began.elapsed() < SETTLING_LIMIT {
+            match self.phase() {
+                UploadPhase::AwaitingInstance(since) if since.elapsed() < SETTLING_TIME => {}
+                UploadPhase::AwaitingVisitor => {}
+                _ => return,
+            }
+            sleep(SETTLING_TIME / 4).await;
+        }
     }
 
     fn set_phase(&self, phase: UploadPhase) {

@@ -47,7 +47,8 @@ class Visitor:
         body = b"%x\r\n%s\r\n0\r\n\r\n" % (size, BODIES[size]) if has_chunks else BODIES[size]
         length = "Transfer-Encoding: chunked\r\n" if has_chunks else f"Content-Length: {size}\r\n" if size else ""
         cookie = "x" * (30_000 if number % 199 == 0 else 1)
-        head = f"{method} /?id={number} HTTP/1.1\r\nHost: {self.name}.example\r\nCookie: a={cookie}\r\n{length}\r\n"
+        pause = "&sleep=0.05" if number % 97 == 0 else ""
+        head = f"{method} /?id={number}{pause} HTTP/1.1\r\nHost: {self.name}.example\r\nCookie: a={cookie}\r\n{length}\r\n"
         writer.write(head.encode() + body)
         answer = (await reader.readuntil(b"\r\n\r\n")).decode()
         text = (await reader.readexactly(0 if method == "HEAD" else int(answer.split("Content-Length: ")[1].split()[0]))).decode()

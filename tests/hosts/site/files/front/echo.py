@@ -81,13 +81,13 @@ async def send_bytes(request: Request) -> None:
 
 
 async def send_stream(request: Request) -> None:
-    request.begin(200, f"Content-Type: {request.query['type']}", "Transfer-Encoding: chunked")
+    request.begin(200, f"Content-Type: {request.query['type']}", "Transfer-Encoding: chunked", "Trailer: Last")
     pause = float(request.query.get("pause", 0))
     for number in range(int(request.query["parts"])) if "parts" in request.query else itertools.count():
         request.send_chunk(b"data: %d %s\n\n" % (number, b"x" * 1000))
         await request.writer.drain()
         await asyncio.sleep(pause)
-    request.send_chunk(b"")
+    request.writer.write(b"0\r\nLast: word\r\n\r\n")
 
 
 async def echo_websocket(request: Request) -> None:

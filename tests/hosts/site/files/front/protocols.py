@@ -55,6 +55,7 @@ def check_streams() -> None:
                 expect(f"the first part of {kind} from {host}", text[:9], b"data: 0 x")
     with get(PACKED, "/stream?type=text/html&parts=1", {"Accept-Encoding": "gzip"}) as answer:
         expect("a page in chunks", (answer.getheader("Content-Encoding"), len(zlib.decompress(answer.read(), 31))), ("gzip", 1010))
+    expect("a trailer", curl("/stream?type=text/plain&parts=1", "--http1.1", "--raw").split()[-2:], ["Last:", "word"])
 
 
 def check_websockets() -> None:
