@@ -1,5 +1,5 @@
 //! What applications send through the front, and bursts of requests through a release, a move and a restart of the front.
-//! The Python programs are those of the site, where `tests/long.sh site front traffic` sends a million requests.
+//! The Python programs are those of the site, where `tests/long.sh site front bursts` sends a million requests.
 
 use std::fs;
 use std::net::SocketAddr;

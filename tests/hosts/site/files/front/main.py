@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Judges the front and the open ports from outside: main.py [ports] [speed] [held] [traffic] [browser] | idle
+"""Judges the front and the open ports from outside: main.py [ports] [speed] [held] [traffic] [bursts] [browser] | idle
 
 It runs on the client's network, with ../year in PYTHONPATH. A run continues after a find.
 """
@@ -17,10 +17,17 @@ from idle import check_idle
 from owner import publish_names
 from ports import check_ports
 from speed import check_speed
-from traffic import ECHOES, check_traffic
+from traffic import ECHOES, check_bursts, check_traffic
 
 # The browser comes last, because it leaves a host dead.
-ON_THREE_HOSTS = {"idle": check_idle, "speed": check_speed, "held": check_held, "traffic": check_traffic, "browser": check_browser}
+ON_THREE_HOSTS = {
+    "idle": check_idle,
+    "speed": check_speed,
+    "held": check_held,
+    "traffic": check_traffic,
+    "bursts": check_bursts,
+    "browser": check_browser,
+}
 PARTS = ["ports", *ON_THREE_HOSTS]
 
 

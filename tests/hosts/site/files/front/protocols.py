@@ -77,7 +77,9 @@ def check_uploads() -> None:
         upload = [version, "-T", str(UPLOAD)]
         for query in ("", "&deaf=1"):
             expect(f"an announced upload, {version}", curl(f"/in?id=up{query}", *upload, *expecting), signed)
-        expect(f"an early answer, {version}", curl("/refuse", *upload, "-H", "Expect:", "-w", " %{http_code}"), "too large 413")
+        early = curl("/refuse", *upload, "-H", "Expect:", "-w", " %{http_code}")
+        # Over HTTP/2, curl breaks its request off as soon as it has the status, and may then miss the text.
+        expect(f"an early answer, {version}", early[-3:] if version == "--http2" else early.removeprefix("too large "), "413")
     refused = curl("/refuse", "--http1.1", "-T", str(UPLOAD), *expecting, "-w", " %{size_upload}")
     expect("what is sent of an announced upload that is refused", refused, "too large 0")
     UPLOAD.unlink()

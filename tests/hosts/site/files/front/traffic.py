@@ -99,21 +99,23 @@ def check_short_queue() -> None:
 
 
 def check_bursts() -> None:
+    do_together(publish, [describe_echo(name) for name in ECHOES])
     fronts = ",".join(f"{address_of(host)}:443" for host in HOSTS)
     command = [sys.executable, str(FOLDER / "bursts.py"), str(SHARED), str(REQUESTS), fronts, ",".join(ECHOES)]
     sent = SHARED / "sent"
     with subprocess.Popen(command) as bursts:
         try:
             await_true("the first burst is answered", sent.exists, 60)
-            for release, name in enumerate(itertools.cycle(ECHOES), 1):
+            for release, name in enumerate(ECHOES, 1):
+                # Most requests wait during a disturbance, so a million would take long without the times between them.
+                due = REQUESTS * (release - 1) // len(ECHOES)
+                await_true(f"{due} requests are sent", lambda due=due: int(sent.read_text()) >= due, 900)
                 deploy(describe_echo(name, release))
                 owner.quorate(f"migrate {name} {WAIT}")
                 with closing(Connection(address_of(1), "plain")) as stream:
                     stream.request("GET", "/stream?type=text/event-stream&pause=1")
                     owner.quorate(f"restart front {WAIT}")
                 say(f"after {release} releases, moves and restarts of the fronts, {sent.read_text()} requests have been sent")
-                if int(sent.read_text()) >= REQUESTS or bursts.poll() is not None:
-                    break
         finally:
             (SHARED / "enough").touch()
     if bursts.returncode:
@@ -121,7 +123,7 @@ def check_bursts() -> None:
 
 
 def check_traffic() -> None:
-    do_together(publish, [describe_echo(name) for name in ECHOES])
+    do_together(publish, [describe_echo("plain"), describe_echo("packed")])
     host = find_host("plain") % len(HOSTS) + 1
     protocols = [sys.executable, str(FOLDER / "protocols.py"), str(SHARED), f"{address_of(host)}:443", "plain", "packed"]
     if subprocess.run(protocols).returncode:
@@ -129,4 +131,3 @@ def check_traffic() -> None:
     check_websocket(host)
     check_large_bodies(host)
     check_short_queue()
-    check_bursts()
