@@ -62,6 +62,11 @@ def release_and_roll_back(turn):
 
 
 @step()
+def restart_front(turn):
+    turn.owner.quorate(f"restart front {WAIT}")
+
+
+@step()
 def release_wrong_tag(turn):
     """No host has the image, so the release has to fail and leave the last one as it is."""
     releases = turn.owner.project.releases
