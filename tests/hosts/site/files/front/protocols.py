@@ -54,7 +54,8 @@ def check_streams() -> None:
                     text += unpacker.decompress(answer.read1()) if encoding else answer.read1()
                 expect(f"the first part of {kind} from {host}", text[:9], b"data: 0 x")
     with get(PACKED, "/stream?type=text/html&parts=1", {"Accept-Encoding": "gzip"}) as answer:
-        expect("a page in chunks", (answer.getheader("Content-Encoding"), len(zlib.decompress(answer.read(), 31))), ("gzip", 1010))
+        expect("the encoding of a page in chunks", answer.getheader("Content-Encoding"), "gzip")
+        expect("the length of that page", len(zlib.decompress(answer.read(), 31)), 1010)
     expect("a trailer", curl("/stream?type=text/plain&parts=1", "--http1.1", "--raw").split()[-2:], ["Last:", "word"])
 
 
@@ -97,7 +98,8 @@ def check_addresses() -> None:
         for sent in ("/target//a%2Fb/../c;d?x=%2f&x=a+b;c", "/target?", '/target//a?q={"a":<1>}&{http.request.host}'):
             with get(host, sent) as answer:
                 expect("the address", answer.read().decode(), sent.replace('"', "%22").replace("<1>", "%3C1%3E"))
-    expect("a gRPC call to HTTP/1.1", curl("/", "-H", "Content-Type: application/grpc", "-d", "", "-w", "%{http_code}")[-3:], "505")
+    call = curl("/", "-H", "Content-Type: application/grpc", "-d", "", "-w", "%{http_code}")
+    expect("a gRPC call to a server without HTTP/2", call[-3:], "505")
 
 
 def check_leaving() -> None:
