@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::cluster::rig::{Cluster, program};
 
 /// The feature level of a cluster that the released program created.
-pub const RELEASED_LEVEL: FeatureLevel = FeatureLevel::V0_12;
+pub const RELEASED_LEVEL: FeatureLevel = FeatureLevel::V0_13;
 
 /// Returns the path of the last release's program.
 pub fn released() -> PathBuf {

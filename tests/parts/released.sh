@@ -2,13 +2,16 @@
 # The program of a release, built once a machine from this repository's history: released.sh [RELEASE] prints its path.
 #   released.sh --built [RELEASE]     the same, but fails where it is not built yet
 #   released.sh --commit [RELEASE]    which commit that is
-# RELEASE is `last` (the default), `keepers`, `middle`, `oldest` or a commit.
+# RELEASE is `last` (the default), `previous`, `keepers`, `middle`, `oldest` or a commit.
 # It takes what this checkout has compiled of its dependencies: run it after `cargo test --profile lanes --workspace --no-run`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-# Release 0.12.0, which tests/compat upgrades from: every later one has to understand all that it stored, said and was told.
-last=34bfea40bfcede558f155e6e9b68e07e546e60f9
+# Release 0.13, which tests/compat upgrades from: every later one has to understand all that it stored, said and was told.
+# Its program calls itself 0.13.0-dev.
+last=61b3ed5dcd762796de116a32d1d8d883bfb77ded
+# Release 0.12.0, the one before it, whose scripts, files and backups are tried too.
+previous=34bfea40bfcede558f155e6e9b68e07e546e60f9
 # Release 0.11.0, the last whose Compose projects keep their volumes in one of their services. Only long tests need it.
 keepers=a914a9149ff40c007dee5005064b4004f1c2067e
 # Release 0.8.0, the last whose clients do not name their level and whose database recipes are shell scripts.
@@ -20,6 +23,7 @@ only=
 case "${1:-}" in --commit | --built) only=$1 && shift ;; esac
 case "${1:-last}" in
   last) commit=$last ;;
+  previous) commit=$previous ;;
   keepers) commit=$keepers ;;
   middle) commit=$middle ;;
   oldest) commit=$oldest ;;

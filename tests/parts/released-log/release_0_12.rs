@@ -63,8 +63,9 @@ fn write_stack(writer: &mut Writer) {
 
     // Later levels refuse to start a member that has left its stack, so the log has to show what this one did.
     writer.accept(deploy_stack("notes-postgres", "db16", "rows"));
-    writer.accept(Command::Restart { service: parse("notes-db") });
-    writer.grant("notes-db/0", "n16");
+    if writer.propose(Command::Restart { service: parse("notes-db") }).is_ok() {
+        writer.grant("notes-db/0", "n16");
+    }
 
     writer.accept(change(DataChange::RequestBackup));
     let scope = RestoreScope { volumes: ["rows".to_owned()].into(), ..RestoreScope::default() };

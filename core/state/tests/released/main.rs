@@ -44,7 +44,7 @@ macro_rules! recording_in {
     };
 }
 
-static RELEASES: [Release; 12] = [
+static RELEASES: [Release; 13] = [
     Release { name: "0.1", level: FeatureLevel(3), commands: 29, steps: 12, files: recording_in!(".") },
     Release { name: "0.2", level: FeatureLevel::V0_2, commands: 33, steps: 12, files: recording_in!("0.2") },
     Release { name: "0.3", level: FeatureLevel::V0_3, commands: 40, steps: 12, files: recording_in!("0.3") },
@@ -74,6 +74,13 @@ static RELEASES: [Release; 12] = [
         commands: 64,
         steps: 16,
         files: recording_in!("0.12"),
+    },
+    Release {
+        name: "0.13",
+        level: FeatureLevel::V0_13,
+        commands: 72,
+        steps: 16,
+        files: recording_in!("0.13"),
     },
 ];
 

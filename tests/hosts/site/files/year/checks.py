@@ -77,10 +77,6 @@ def no_outage_is_called_healthy(turn):
 
 @check
 def a_whole_site_is_called_healthy(turn):
-    # 0.12 keeps an alert open for the data that a failover has left behind.
-    if turn.owner.is_on_old_release:
-        return
-
     def is_healthy():
         status = turn.owner.ask("status")
         if not is_all_clear(status):

@@ -171,7 +171,7 @@ class Owner:
         self.quorate("config put backup --secret -f backup.env")
         if not self.is_on_old_release:
             self.set_receiver()
-            self.set_repository()
+        self.set_repository()
         self.build_image()
         do_together(self.deploy_recipe, ["postgres", "redis", FRONT_RECIPE])
         do_together(self.deploy, APPLICATIONS)

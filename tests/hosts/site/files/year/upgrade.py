@@ -3,7 +3,7 @@
 from accounts import open_accounts
 from graphs import begin_counts
 from hosts import HOSTS, await_true, say, type_on
-from owner import FRONT_RECIPE
+from owner import WAIT
 from project import APPLICATIONS
 from turn import Turn
 from witness import list_processes
@@ -31,17 +31,16 @@ def upgrade(turn: Turn) -> None:
         upgrade_host(turn, host)
     if ended := turn.processes_before - list_processes():
         turn.report(f"the new packages ended {sorted(ended)}")
+    owner.quorate(f"restart front {WAIT}")
     say(owner.quorate("version --finish-upgrade"))
     owner.is_on_old_release = False
 
-    owner.set_repository()
-    owner.deploy_recipe(FRONT_RECIPE)
     owner.deploy_album_file()
     for application in APPLICATIONS:
         owner.deploy(application)
     await_true("the site is whole", owner.check_whole)
     turn.witness.await_writes(*APPLICATIONS)
-    # The last release counts no requests and has another measure of downtime, so both are compared from here on.
+    # Graphs, downtime and messages are judged only for this release.
     begin_counts(turn)
     open_accounts(turn)
     owner.set_receiver()

@@ -17,17 +17,17 @@ from hosts import HOSTS, SHARED, Failure, await_true, note, site
 from project import APPLICATIONS
 
 TRUST = ssl.create_default_context(cafile=SHARED / "root.pem")
-# The command lines of what may never run twice. Only a primary has a writer of the log. A front of 0.12 is a plain Caddy.
+# The command lines of what may never run twice. Only a primary has a writer of the log.
 EXCLUSIVE = {
     "shop": rb"busybox httpd -r shop ",
     "worker": rb"sleep 365d",
     "notes": rb"busybox httpd -r notes ",
-    "issuer": rb"\S* front-process .*QUORATE_SERVICE=front-issuer |\S*caddy run .*issuer\.caddy",
+    "issuer": rb"\S* front-process .*QUORATE_SERVICE=front-issuer ",
     "primary": rb"postgres: .*walwriter",
 }
 REPLICATED = {
     "web": rb"/usr/bin/python3 app.py",
-    "front": rb"\S* front-process |\S*caddy run .*https\.caddy",
+    "front": rb"\S* front-process ",
     "db": rb"\S*bin/postgres ",
 }
 PROGRAM = re.compile(b"|".join(b"(?P<%b>%b)" % (name.encode(), line) for name, line in (EXCLUSIVE | REPLICATED).items()))
