@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_services};
 
 pub use self::build_request::{BuildChoice, BuildNetwork, BuildRecipe, BuildRequest, Dockerfile};
-pub use self::compose::review_stored_variables;
+pub use self::compose::{is_front, review_stored_variables};
 pub use self::configs::ImportedConfig;
 use self::context::ImportContext;
 pub use self::context::Remark;

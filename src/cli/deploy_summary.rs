@@ -65,16 +65,12 @@ struct Entrances {
     is_routine: bool,
 }
 
-/// Prefers a front with certificates. Any other is known by a template that reads the label `host`.
+/// Prefers a front with certificates.
 fn find_front(view: &ClusterView) -> Option<ServiceSpec> {
     let running = || view.services.values().filter(|it| !it.stopped && !it.deleting).map(|it| &*it.spec);
-    let reads_hosts = |spec: &&ServiceSpec| {
-        let templates = spec.assets.configs.iter().filter(|config| config.is_template);
-        templates.filter_map(|config| config.text.as_ref()).any(|text| text.contains("labels.host"))
-    };
     running()
         .find(|spec| spec.health.certificate_port.is_some())
-        .or_else(|| running().find(reads_hosts))
+        .or_else(|| running().find(|spec| quorate_import::is_front(spec)))
         .cloned()
 }
 

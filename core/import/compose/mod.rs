@@ -46,6 +46,7 @@ use self::keys::{ComposeKeys, read_pairs};
 pub(crate) use self::load::read_project_name;
 use self::load::{LoadedProject, MAX_SERVICES, load_project};
 pub(crate) use self::mounts::is_system_path;
+pub use self::private_ports::is_front;
 use self::project::ComposeProject;
 use self::service::translate_service;
 pub use self::variables::review_stored_variables;

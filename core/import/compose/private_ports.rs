@@ -1,5 +1,5 @@
 //! Gives private ports to what a file does not publish on purpose: the port behind `host`, and those under `expose`. A
-//! deployed service keeps the ports that it has.
+//! deployed service keeps the ports that it has, and so does a file in a cluster without a front.
 
 use quorate_model::document::yaml_text;
 use quorate_model::level::FeatureLevel;
@@ -43,15 +43,35 @@ pub(super) fn note_taken_ports(project: &ComposeProject<'_>, service: &ComposeSe
     }
 }
 
-fn stays_published(project: &ComposeProject<'_>, service: &ComposeService, port: &PublishedPort) -> bool {
+/// True for a proxy that routes by the label `host`. One without certificates is known by its template.
+pub fn is_front(spec: &ServiceSpec) -> bool {
+    let templates = spec.assets.configs.iter().filter(|config| config.is_template);
+    spec.health.certificate_port.is_some()
+        || templates.filter_map(|config| config.text.as_ref()).any(|text| text.contains("labels.host"))
+}
+
+/// What becomes of a port that the file publishes, and that a front would route to.
+enum RoutedPortFate {
+    Published,
+    /// Nothing else would lead to the service.
+    PublishedWithoutFront,
+    Private(&'static str),
+}
+
+fn judge_routed_port(
+    project: &ComposeProject<'_>,
+    service: &ComposeService,
+    port: &PublishedPort,
+) -> RoutedPortFate {
+    use RoutedPortFate::{Private, Published, PublishedWithoutFront};
     let extension = &project.extension;
+    let options = project.context.options;
+    let routed = project.find_deployed(&service.name).filter(|spec| spec.labels.contains_key(HOST_LABEL));
+    let mut deployed = routed.map(|spec| spec.workload.host_ports()).unwrap_or_default();
     let number = port.host.unwrap_or(0);
-    let is_deployed = project.find_deployed(&service.name).is_some_and(|spec| {
-        let mut ports = spec.workload.host_ports().into_iter();
-        spec.labels.contains_key(HOST_LABEL)
-            && ports.any(|old| old.host == number && (port.address.is_none() || old.address.is_some()))
-    });
-    match port.address {
+    let is_deployed =
+        deployed.iter().any(|old| old.host == number && (port.address.is_none() || old.address.is_some()));
+    let stays = match port.address {
         Some(address) if !address.is_loopback() => true,
         _ if is_taken_by_front(project, port) => false,
         Some(_) => is_deployed && !(extension.asks_for_failover() && project.find_deployed_pin().is_some()),
@@ -59,21 +79,49 @@ fn stays_published(project: &ComposeProject<'_>, service: &ComposeService, port:
             let has_address = service.draft.has("address") || extension.top.contains_key("address");
             port.host.is_none() || is_deployed || has_address || listens_on_all(project, &service.name)
         }
+    };
+    deployed.retain(|old| old.container == port.container);
+    if stays {
+        Published
+    } else if options.deployed.iter().any(is_front) {
+        Private("the front serves this one")
+    } else if service.draft.has("route.basic_auth") || service.draft.has("route.caddy") {
+        Private("it would bypass the restrictions that a front applies")
+    } else if port.address.is_some() && extension.asks_for_failover() {
+        Private("it would tie the project to one host")
+    } else if options.level.is_none() {
+        Private("a front would serve this one; only a deploy to a cluster without a front publishes it")
+    } else if !deployed.is_empty() && deployed.iter().all(|old| old.host == 0) {
+        Private("the service is deployed with one; to publish the port, add listen: all under x-quorate")
+    } else {
+        PublishedWithoutFront
     }
 }
 
 /// Removes the host ports that would bypass the front, collide with it, or tie the project to one host.
 pub(super) fn withdraw_routed_port(project: &ComposeProject<'_>, service: &mut ComposeService, routed: u16) {
     for port in list_published_ports(&service.draft).into_iter().rev() {
-        if port.is_tcp && port.container == routed && !stays_published(project, service, &port) {
-            service.draft.remove_item("spec.ports", port.index);
-            project
-                .context
-                .note(port.origin, "replaced by an automatic port, because the front serves this one");
-        } else if is_taken_by_front(project, &port) {
-            service.draft.remove_item("spec.ports", port.index);
-            project.context.note(port.origin, "dropped, because the front answers on this port");
-        }
+        let fate = if port.is_tcp && port.container == routed {
+            judge_routed_port(project, service, &port)
+        } else {
+            RoutedPortFate::Published
+        };
+        let note = match fate {
+            RoutedPortFate::Private(why) => {
+                service.draft.remove_item("spec.ports", port.index);
+                format!("replaced by an automatic port, because {why}")
+            }
+            RoutedPortFate::Published if is_taken_by_front(project, &port) => {
+                service.draft.remove_item("spec.ports", port.index);
+                "dropped, because the front answers on this port".to_owned()
+            }
+            RoutedPortFate::Published => continue,
+            RoutedPortFate::PublishedWithoutFront => format!(
+                "published as written, because the cluster has no front. It stays open once there is one, so that \
+                 visitors can bypass the front; to keep it private, write expose: [{routed}] instead"
+            ),
+        };
+        project.context.note(port.origin, note);
     }
 }
 

@@ -145,6 +145,38 @@ fn a_deployed_service_keeps_its_ports_and_a_new_one_gets_private_ones() {
 }
 
 #[test]
+fn a_new_port_beside_a_host_name_is_published_only_in_a_cluster_without_a_front() {
+    let import = |keys: &str, deployed: &[ServiceSpec]| {
+        let text = format!("services: {{web: {{image: web, {keys}}}}}");
+        let level = Some(quorate_model::level::FeatureLevel::NEWEST);
+        let options = ImportOptions { deployed: deployed.to_vec(), level, ..default_options() };
+        try_import(&[("compose.yaml", text.as_str())], &options).unwrap()
+    };
+    let list_ports = |imported: &Imported| {
+        Vec::from_iter(find_spec(imported, "web").workload.host_ports().into_iter().map(|port| port.host))
+    };
+    let keys = "ports: ['8080:80'], x-quorate: {host: a.example}";
+    let open = import(keys, &[]);
+    assert_eq!(list_ports(&open), [8080]);
+    assert_has(&describe(&open.notes), &["the cluster has no front", "expose: [80]"]);
+    assert_eq!(list_ports(&import(&keys.replace("8080", "8081"), &open.services)), [8081]);
+    assert_eq!(list_ports(&import(&keys.replace("8080", "127.0.0.1:8080"), &[])), [0, 8080]);
+    assert_eq!(list_ports(&import(&keys.replace('}', ", basic_auth: users}"), &[])), [0]);
+
+    for front in [
+        "front: {role: every_node}",
+        "spec: {command: [proxy]}\nconfigs: [{name: routes, template: true, text: '{{ services.a.labels.host }}'}]",
+    ] {
+        let front = parse_services(&format!("name: front\n{front}"), &SpecDefaults::default()).unwrap();
+        let private = import(keys, &front);
+        assert_eq!(list_ports(&private), [0]);
+        // Neither the arrival of a front nor its end changes a deployed port.
+        assert_eq!(list_ports(&import(keys, &[front, open.services.clone()].concat())), [8080]);
+        assert_eq!(list_ports(&import(keys, &private.services)), [0]);
+    }
+}
+
+#[test]
 fn the_ports_of_the_front_are_left_to_it() {
     let deployed =
         parse_services("name: front\nfront: {role: every_node}", &SpecDefaults::default()).unwrap();

@@ -148,7 +148,7 @@ impl ForeignFiles {
         self.options.has_backup_repository = view.cluster.backup_repository.is_some();
         self.options.deployed = view
             .list_specs()
-            .filter(|spec| spec.group.is_some() || spec.health.certificate_port.is_some())
+            .filter(|spec| spec.group.is_some() || quorate_import::is_front(spec))
             .cloned()
             .collect();
     }
