@@ -1,6 +1,7 @@
 //! Which folders of the host go into a stack's backups, and who else uses them.
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::level::FeatureLevel;
 use quorate_model::own_folders::{
     FolderOmission, HostMountCover, OwnFolder, RESTORE_HOLDER, belongs_to_host, find_path_below,
     holds_no_data, is_named_like_socket, lies_in,
@@ -125,6 +126,13 @@ impl State {
         let folders =
             self.list_folders_to_restore(slot, &self.find_restore_scope(slot).cloned().unwrap_or_default());
         let first = &folders.first()?.path;
+        // A backup may be older than the folders' backups, and then replaces none of them.
+        if self.level >= FeatureLevel::V0_14 {
+            return Some(format!(
+                "if the restore has replaced a folder of the host, its former content is in own-folders in the node's \
+                 data directory, or else in {RESTORE_HOLDER} at the folder"
+            ));
+        }
         let more = if folders.len() > 1 { " and the other folders" } else { "" };
         Some(format!(
             "what the restore has replaced in {first}{more} is put aside in own-folders in the node's data directory, \

@@ -247,6 +247,14 @@ impl BackupCatalog {
         self.own.iter().chain(&self.others).map(|entry| entry.number).max().unwrap_or(0).saturating_add(1)
     }
 
+    /// The backups that were made before this one, newest first.
+    pub(crate) fn list_before(&self, later: &CatalogEntry) -> Vec<&CatalogEntry> {
+        let mut earlier = Vec::from_iter(self.own.iter().chain(&self.others));
+        earlier.retain(|entry| entry.number < later.number);
+        earlier.sort_by_key(|entry| Reverse(entry.number));
+        earlier
+    }
+
     pub(crate) fn list_snapshot_ids(&self) -> BTreeSet<String> {
         self.own.iter().chain(&self.others).map(|entry| entry.snapshot.clone()).collect()
     }

@@ -18,9 +18,11 @@ use quorate_host::mounts::list_mounts_below;
 use quorate_model::data::{DataSource, UNMARKED};
 use quorate_model::effect::PrepareData;
 use quorate_model::ids::SlotId;
+use quorate_model::level::FeatureLevel;
 use quorate_model::own_folders::{OwnFolder, RESTORE_HOLDER};
 use quorate_model::room::DiskAmount;
 use quorate_state::State;
+use quorate_state::command::DataChange;
 use quorate_state::plan_report::format_bytes;
 use rustix::fs::{AtFlags, FileType, fsync, syncfs, unlinkat};
 use serde::Deserialize;
@@ -32,6 +34,7 @@ use crate::downloading::{NoRoomForBoth, measure_entry};
 use crate::own_folders::OwnPlace;
 use crate::own_folders_erasing::{erase_replaced_content, erase_saved_files, measure_saved_files};
 use crate::own_folders_journal::{FolderDownload, FolderJournal, FolderRestorePlan};
+use crate::own_folders_missing::{IncompleteBackup, LackingFolder};
 use crate::own_folders_swap::finish_swaps;
 use crate::restic::{Restic, require_success, transfer_time};
 use crate::restic_run::{ResticCaller, run_watched};
@@ -115,6 +118,8 @@ pub(crate) fn plan_own_folders(
     let mut journal = FolderJournal::open(node.layout(), state, slot)?;
     finish_swaps(&mut journal)?;
     let mut downloads = Vec::new();
+    let mut left = Vec::new();
+    let mut lacking = Vec::new();
     let has_run_here =
         state.data_home(slot).is_some_and(|home| home.node == *node.name() && home.generation != UNMARKED);
     for (index, folder) in folders.into_iter().enumerate() {
@@ -128,12 +133,10 @@ pub(crate) fn plan_own_folders(
             .get(path)
             .is_some_and(|last| entry.backup.other_cluster.is_some() || *last >= entry.backup.generation);
         let Some(size) = saved.get(&folder.name) else {
-            ensure!(
-                scope.allows_empty || (!is_chosen && (has_data || is_newer)),
-                "the backup has no {path}; choose an older backup from `quorate state {name}`. To restore the rest and \
-                 leave that as it is, run `quorate state {name} --restore {} --allow-empty`",
-                entry.backup.id
-            );
+            left.push(path.clone());
+            if !(scope.allows_empty || (!is_chosen && (has_data || is_newer))) {
+                lacking.push(LackingFolder { folder, has_data });
+            }
             continue;
         };
         if !is_chosen && !is_copy && has_data && is_newer {
@@ -155,9 +158,15 @@ pub(crate) fn plan_own_folders(
             folder,
         });
     }
+    let backup = IncompleteBackup { state, slot, restic, entry, has_unused_folder: unused.is_some() };
+    backup.require_older_than(&lacking, &scope)?;
     let plan = FolderRestorePlan { backup: entry.backup.id, snapshot: entry.snapshot.clone(), downloads };
     if journal.history.plan.as_ref() != Some(&plan) {
         discard_plan(&mut journal)?;
+        // The note must not make an upgrade final.
+        if !left.is_empty() && state.level >= FeatureLevel::V0_14 {
+            node.record_change(slot, DataChange::LeaveFolders { backup: entry.backup.id, paths: left });
+        }
         journal.history.plan = Some(plan);
         journal.save()?;
     }

@@ -24,7 +24,7 @@ use crate::output_format::{OutputFormat, print, print_json};
 use crate::report::report_write;
 use crate::state_confirm::{confirm, list_confirmed_volumes};
 use crate::state_database::{describe_way_back, find_database_row};
-use crate::state_restore::await_download;
+use crate::state_restore::{await_download, list_warnings_since};
 use crate::table::TextTable;
 use crate::wait::{WaitArgs, WaitGoal};
 
@@ -588,6 +588,7 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
             answer.revision,
         )
         .await?;
+        answer.notes.extend(list_warnings_since(client, instance, answer.revision).await);
     }
     if decision.start.is_none() {
         return report_write(client, &what, answer, Some((&args.wait, WaitGoal::None))).await;

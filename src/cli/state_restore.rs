@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use quorate_model::data_backup::WantedBackup;
-use quorate_proto::ViewSelection;
 use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::{ViewSelection, ViewTable};
+use quorate_state::event::Severity;
 
 use crate::client::ApiClient;
 use crate::fetch::fetch_selection;
@@ -73,4 +74,18 @@ pub(super) async fn await_download(
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
+}
+
+/// What the node has warned of while it examined the backup. The restore proceeds even if this cannot be read.
+pub(super) async fn list_warnings_since(
+    client: &mut ApiClient,
+    instance: &str,
+    revision: u64,
+) -> Vec<String> {
+    let fetched = fetch_selection(client, false, ViewSelection::of_tables(&[ViewTable::Events])).await;
+    let events = fetched.map(|fetched| fetched.view.events.clone()).unwrap_or_default();
+    let warnings = events.iter().filter(|event| {
+        event.revision.0 > revision && event.level == Severity::Warning && event.subject.name() == instance
+    });
+    warnings.map(|event| event.text.clone()).collect()
 }

@@ -97,6 +97,7 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
         | DataChange::AnswerRestore { .. }
         | DataChange::ReportRestore { .. }
         | DataChange::KeepEmptied { .. }
+        | DataChange::LeaveFolders { .. }
         | DataChange::GiveUpCopy { .. }
         | DataChange::RecordBackups { .. }
         | DataChange::Discover { .. }

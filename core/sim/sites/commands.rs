@@ -147,6 +147,7 @@ impl OperatorCommand {
             | DataChange::AnswerRestore { .. }
             | DataChange::ReportRestore { .. }
             | DataChange::KeepEmptied { .. }
+            | DataChange::LeaveFolders { .. }
             | DataChange::GiveUpCopy { .. }
             | DataChange::RecordVolumes { .. } => return None,
         })

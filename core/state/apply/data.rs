@@ -195,6 +195,7 @@ impl EntryApplier<'_> {
             DataChange::KeepEmptied { copy, others, is_routine } => {
                 self.keep_emptied(slot, copy, others, *is_routine)
             }
+            DataChange::LeaveFolders { backup, paths } => self.note_left_folders(slot, *backup, paths),
             DataChange::GiveUpCopy { node, generation } => self.give_up_copy(slot, node, *generation),
             DataChange::RenewCopy { node, since } => self.renew_copy(slot, node, *since),
             DataChange::TakeStandby(takeover) => self.record_takeover(slot, takeover),

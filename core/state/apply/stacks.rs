@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_model::data::DataSource;
-use quorate_model::data_backup::WantedBackup;
+use quorate_model::data_backup::{BackupId, WantedBackup};
 use quorate_model::ids::{ServiceName, SlotId, Token, Version};
 use quorate_model::image::WantedImage;
 use quorate_model::level::FeatureLevel;
@@ -13,7 +13,7 @@ use quorate_model::spec::{ServiceSpec, StackSpec, StackVolume, Workload};
 use quorate_model::stack_volumes::{FoundVolumes, MAX_KEPT_VOLUMES, MountPoint, RestoreScope, VolumeLedger};
 
 use super::services::limit_exceeded;
-use super::{CommandResult, EntryApplier, refused};
+use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::event::Severity;
 use crate::{Act, Rejection, Reply, StackRecord, State, advise};
 
@@ -320,6 +320,21 @@ impl EntryApplier<'_> {
         };
         self.state.stacks.update(owner, |record| record.restore = Some((wanted, scope.clone())));
         Ok(reply)
+    }
+
+    pub(super) fn note_left_folders(
+        &mut self,
+        slot: &SlotId,
+        backup: BackupId,
+        paths: &[String],
+    ) -> CommandResult {
+        self.require_stack(&slot.service)?;
+        let text = format!(
+            "the backup {backup} does not have these folders, so the restore leaves them as they are: {}",
+            paths.join(", ")
+        );
+        self.emit_data_note(slot, Severity::Warning, truncate_text(&text, limits::TEXT_BYTES));
+        Ok(Reply::Accepted)
     }
 
     /// Comes with each new generation. Other data than the newest may lack volumes, which `state.max_loss` or an

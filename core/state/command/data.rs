@@ -73,6 +73,8 @@ pub enum DataChange {
     /// A standby puts aside its last copy of volumes that were emptied, or of the whole folder if `copy` names none.
     /// `others` are the earlier such copies that it still has.
     KeepEmptied { copy: crate::ReducedCopy, others: Vec<Token>, is_routine: bool },
+    /// This backup lacks these own folders, so its restore leaves them as they are.
+    LeaveFolders { backup: BackupId, paths: Vec<String> },
 }
 
 /// The data that a client has put into the state folders of one node before a deploy.
@@ -98,6 +100,7 @@ impl DataChange {
                 FeatureLevel::V0_13
             }
             Self::KeepEmptied { .. } => FeatureLevel::V0_13,
+            Self::LeaveFolders { .. } => FeatureLevel::V0_14,
             Self::CountCopy { .. } | Self::RecordCopyNumber { .. } | Self::RenewCopy { .. } => {
                 FeatureLevel::V0_13
             }
@@ -135,6 +138,7 @@ impl DataChange {
             | Self::RecordBackups { .. }
             | Self::ReportRestore { .. }
             | Self::KeepEmptied { .. }
+            | Self::LeaveFolders { .. }
             | Self::GiveUpCopy { .. }
             | Self::AnswerRestore { .. }
             | Self::Discover { .. }
