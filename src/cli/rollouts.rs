@@ -17,7 +17,7 @@ use crate::fetch::fetch_any_selection;
 use crate::output_format::{OutputFormat, print, print_json, print_note};
 use crate::releases::fetch::find_releases;
 use crate::releases::follow::{BegunRelease, wait_for_release};
-use crate::releases::versions::show_releases;
+use crate::releases::versions::{StackOwner, show_releases};
 use crate::report::{WriteReport, report_deploy, report_write};
 use crate::stacks::{is_stack, list_running_members};
 use crate::table::{TextTable, format_time};
@@ -172,7 +172,11 @@ pub(super) async fn show_versions(client: &mut ApiClient, args: &VersionsArgs) -
     let service = name.parse().ok().and_then(|name| view.find_deployments(&name));
     if view.cluster.level >= FeatureLevel::V0_13 && !client.past.is_asked() {
         let may_be_project = service.is_none_or(|(spec, _)| spec.stack.is_some());
-        if may_be_project && show_releases(client, name, args.show, &args.diff).await? {
+        let owner = service.map(|(spec, _)| {
+            let placed = view.instances.values().filter(|one| one.service == spec.name && one.node.is_some());
+            StackOwner { instances: placed.count() }
+        });
+        if may_be_project && show_releases(client, (name, owner), args.show, &args.diff).await? {
             return Ok(());
         }
         let group = service.and_then(|(spec, _)| spec.group.as_ref());
@@ -259,5 +263,10 @@ fn list_versions(view: &ClusterView, service: &ServiceSpec, versions: &[VersionV
     }
     let rollback = view.services.get(&service.name).and_then(|it| it.rollout.as_ref()?.rollback.as_ref());
     let note = rollback.map(|it| format!("{}\n", it.sentence)).unwrap_or_default();
-    (table.render("") + &note, json!({"revision": view.revision, "items": items}))
+    let mut json = json!({"revision": view.revision, "items": items});
+    if service.stack.is_some() {
+        // The name of a stack also asks for releases, and none is recorded yet.
+        json["current"] = Value::Null;
+    }
+    (table.render("") + &note, json)
 }

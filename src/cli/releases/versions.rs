@@ -1,6 +1,7 @@
 //! `quorate versions` for a project: lists, compares and prints its releases.
 
 use quorate_cockpit::change_words::{change_lines, name_fate, name_state, summarize_release, word_changes};
+use quorate_model::event_kinds::DeployCause;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{FieldChange, ListReleasesRequest, ListReleasesResponse, ProjectRelease};
 use serde_json::{Value, json};
@@ -14,10 +15,16 @@ use crate::table::{TextTable, format_time};
 /// If the changes are longer than this, the list shows only their services and new images; `--diff` shows the rest.
 const MAX_CHANGES_WIDTH: usize = 70;
 
-/// Returns false, and prints nothing, if the name means no project.
+/// The service that owns a project's volumes. Its name also means the whole project.
+#[derive(Clone, Copy)]
+pub(crate) struct StackOwner {
+    pub(crate) instances: usize,
+}
+
+/// Returns false, and prints nothing, if the name means no project, or an owner that has versions but no releases.
 pub(crate) async fn show_releases(
     client: &mut ApiClient,
-    name: &str,
+    (name, owner): (&str, Option<StackOwner>),
     show: Option<Option<u64>>,
     diff: &[u64],
 ) -> Result<bool, ApiError> {
@@ -31,6 +38,9 @@ pub(crate) async fn show_releases(
         Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Usage) => return Ok(false),
         fetched => fetched?,
     };
+    if list.items.is_empty() && owner.is_some() {
+        return Ok(false);
+    }
     request.brief = true;
     let (text, json) = if let Some(number) = show {
         let number = number.unwrap_or_else(|| list.candidate.as_ref().map_or(list.current, |it| it.number));
@@ -44,7 +54,10 @@ pub(crate) async fn show_releases(
         let text = if lines.is_empty() { "nothing differs".to_owned() } else { lines.join("\n") };
         (text + "\n", json!({"changes": Vec::from_iter(changes.iter().map(change_json))}))
     } else {
-        let items = Vec::from_iter(list.items.iter().map(release_json));
+        let items = Vec::from_iter(list.items.iter().map(|release| {
+            let running = owner.filter(|_| release.number == list.current);
+            release_json(release, running.map_or(0, |owner| owner.instances))
+        }));
         let current = (list.current > 0).then_some(list.current);
         (format_releases(&list), json!({"revision": list.revision, "current": current, "items": items}))
     };
@@ -56,9 +69,14 @@ pub(crate) async fn show_releases(
     Ok(true)
 }
 
-fn release_json(release: &ProjectRelease) -> Value {
+/// A release has every field of a service's version, because `shop.stack` had versions before it had releases.
+fn release_json(release: &ProjectRelease, instances: usize) -> Value {
+    let cause = if release.restores.is_some() { DeployCause::Rollback } else { DeployCause::Deploy };
     json!({
         "version": release.number,
+        "instances": instances,
+        "cause": cause.to_string(),
+        "image": null,
         "fate": name_fate(release.fate()),
         "at": release.at_ms,
         "by": release.by,
