@@ -16,8 +16,8 @@ impl State {
         (newest.content.env_syntax == EnvSyntax::Receivers).then_some(&newest.content)
     }
 
-    /// True if a configuration of this name holds the cluster's receivers, or would once it is put. One that a release
-    /// before 0.13 has stored under that name stays an ordinary configuration until it is deleted.
+    /// True if a configuration of this name holds the cluster's receivers, or would once it is put. False while an
+    /// ordinary configuration has that name.
     pub fn is_receivers_name(&self, name: &AssetName) -> bool {
         name.as_str() == RECEIVERS_SECRET
             && (self.configs.find_version(name, 0).is_none() || self.find_receivers_secret().is_some())

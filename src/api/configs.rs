@@ -92,6 +92,19 @@ fn diff_bodies(
     }
 }
 
+/// True if a line begins with an address, even a mistyped one, or with a key that only receivers have.
+fn resembles_receivers(bytes: &[u8]) -> bool {
+    let begins_receiver = |line: &str| {
+        let first = line.trim_start_matches([' ', '-']).split([' ', '=', '"']).next().unwrap_or_default();
+        let host = first.split_once('/').map(|(host, _)| host).unwrap_or_default();
+        host.ends_with(':')
+            || host.trim_matches('.').contains('.')
+            || ["receivers:", "ntfy:", "slack:", "discord:"].contains(&first)
+    };
+    ClusterReceivers::parse(bytes, |address| url::Url::parse(address).is_ok()).is_ok()
+        || decode_text(bytes).is_ok_and(|text| text.trim().is_empty() || text.lines().any(begins_receiver))
+}
+
 fn check_receivers(request: &PutConfigRequest) -> Result<(), ApiError> {
     if !request.secret {
         return Err(ApiError::rejected(
@@ -153,8 +166,8 @@ impl ConfigWrite {
         }
         if name.as_str() == RECEIVERS_SECRET && !after.is_receivers_name(name) {
             notes.push(format!(
-                "{name} is an ordinary configuration from an earlier release, so it sets no receivers; to use the name \
-                 for receivers, delete the configuration first"
+                "{name} is an ordinary configuration, so it sets no receivers; to be notified, delete it and store one \
+                 address that begins with https:// on each line"
             ));
         }
         for (service, record) in after.services.iter() {
@@ -288,6 +301,22 @@ impl ConfigsApi {
         state.level >= FeatureLevel::V0_7
     }
 
+    /// True if this text is meant as the cluster's receivers. Services had files of that name before there were receivers,
+    /// and a file stays theirs while they use it.
+    async fn takes_receivers(&self, state: &State, name: &AssetName, text: &[u8]) -> bool {
+        if name.as_str() != RECEIVERS_SECRET {
+            return false;
+        }
+        let Ok((_, newest)) = require_version(state, name, 0) else { return resembles_receivers(text) };
+        if state.is_receivers_name(name) {
+            return true;
+        }
+        let is_used =
+            state.assets_in_use().any(|(_, assets)| assets.configs.iter().any(|it| it.name == *name));
+        let earlier = self.0.assets().open_config(name.clone(), newest.clone()).await;
+        !is_used && resembles_receivers(text) && earlier.is_ok_and(|earlier| !resembles_receivers(&earlier))
+    }
+
     async fn prepare_put(&self, request: &PutConfigRequest) -> Result<ConfigWrite, ApiError> {
         let name: AssetName = request.config.parse()?;
         // An admin's edit deploys these files, and shows only one of them.
@@ -308,7 +337,7 @@ impl ConfigsApi {
         }
         let before = load_state_for_assets(&*self.0).await?;
         check_room_for_source(&before, &name)?;
-        let syntax = if before.is_receivers_name(&name) {
+        let syntax = if self.takes_receivers(&before, &name, &text).await {
             check_receivers(request)?;
             EnvSyntax::Receivers
         } else {
@@ -393,7 +422,10 @@ impl ConfigService for ConfigsApi {
         }
         let items = super::artifacts::select_versions(&state.configs, "configuration", &wanted_name)?
             .into_iter()
-            .filter(|(name, ..)| !wanted_name.is_empty() || !name.as_str().starts_with(SOURCE_PREFIX))
+            .filter(|(name, _, it)| {
+                let is_source = name.as_str().starts_with(SOURCE_PREFIX) && it.content.sealed_by.is_some();
+                !wanted_name.is_empty() || !is_source
+            })
             .map(|(name, version, it)| {
                 let secret = it.content.sealed_by.is_some();
                 let used_by = users

@@ -49,6 +49,9 @@ fn one_secret_serves_every_node_even_after_a_restart_without_a_quorum() {
     cluster.await_text("alerts", "nobody is notified");
     let file = cluster.dir.path().join("receivers");
     let put = ["config", "put", "notify", "-f", file.to_str().unwrap(), "--secret"];
+    // The name is not reserved, and a file that no service uses makes way for receivers.
+    std::fs::write(&file, format!("WEBHOOK=http://{address}/hushed\n")).unwrap();
+    cluster.expect_text("config put notify -f receivers", "sets no receivers");
     std::fs::write(&file, format!("http://{address}/hushed\n{address}/hushed\n")).unwrap();
     assert!(cluster.json(0, &put[..5]).unwrap_err().contains("--secret"));
     let refusal = cluster.json(0, &put).unwrap_err();
