@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::containers::{form_cluster, make_image, write_project};
-use super::{await_file, await_first_backup, run_restic};
+use super::{await_file, await_first_backup, list_backups, run_restic};
 use crate::cluster::full_disk::Disk;
 use crate::cluster::rig::Cluster;
 use crate::cluster::state_folders::Image;
@@ -49,6 +49,33 @@ fn one_folder_is_restored_where_it_lies_and_its_former_content_is_kept() {
 
     fs::rename(project.join("vault"), project.join("moved")).unwrap();
     cluster.expect_failure("backups shop --now", "vault is missing on");
+}
+
+#[test]
+fn a_backup_without_a_folder_is_restored_unless_an_earlier_one_has_that() {
+    let storage = tempfile::tempdir().unwrap();
+    let image = make_image(storage.path(), "later-folder");
+    let cluster = form_cluster();
+    let counter = cluster.write_text("counter", "");
+    let deploy = |excluded: &str| {
+        write_project(&cluster, &PROJECT.replace("./vault/cache", excluded), storage.path(), &image);
+        cluster.await_success("deploy -f compose.yaml --wait");
+    };
+    let back_up = |excluded: &str| {
+        deploy(excluded);
+        cluster.await_success("backups shop --now");
+        list_backups(&cluster, "shop.stack/0", true).unwrap().remove(0)
+    };
+    let [before, with_vault, after] = ["./vault", "./vault/cache", "./vault"].map(back_up);
+    deploy("./vault/cache");
+    let note = cluster.write_text("vault/note", "newer");
+    fs::write(&counter, "damaged\n").unwrap();
+
+    let restore = |id: &str| format!("state shop --restore {id} --confirm shop --wait");
+    cluster.expect_failure(&restore(&after), &format!("choose an older backup, such as {with_vault}"));
+    cluster.expect_text(&restore(&before), "leaves them as they are");
+    await_file(&counter, "started\nstarted\n");
+    await_file(&note, "newer");
 }
 
 /// What this file of the vault has in each content that is put aside.
