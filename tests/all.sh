@@ -14,7 +14,7 @@
 #   deadline     tests whose names begin with `timed_`: they have a time limit, so each runs alone
 #   guests       tests that start an emulated machine; each runs alone
 #   compat       tests that run the program of the last release, which is built from the history
-#   heavy        the tests that need the most processor time, and those with the programs of 0.5 and 0.8
+#   heavy        the tests that need the most processor time, and those with the programs of 0.5, 0.8 and 0.12
 #
 # Some tests need a part of the host, such as Docker or PostgreSQL: see tests/parts/list.sh. If a part is missing, its
 # tests are skipped and the part is named. QUORATE_REQUIRE=docker,postgres installs those parts and fails without them.

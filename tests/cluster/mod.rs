@@ -17,7 +17,7 @@ mod container_drains;
 mod cut_off;
 mod damaged_files;
 mod data;
-mod data_backups;
+pub mod data_backups;
 mod deleted_data;
 mod deploy_wait;
 mod deploys;

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 
 use quorate_model::level::FeatureLevel;
 use quorate_rig::parts::require;
@@ -20,6 +20,11 @@ pub fn released() -> PathBuf {
     find_program("last")
 }
 
+/// Returns the path of the program of 0.12, the release before the last.
+pub fn release_0_12() -> PathBuf {
+    find_program("previous")
+}
+
 /// Returns the path of the program of 0.11, whose Compose projects have no stack.
 pub fn release_0_11() -> PathBuf {
     find_program("keepers")
@@ -35,10 +40,19 @@ pub fn oldest() -> PathBuf {
     find_program("oldest")
 }
 
+fn ask_script(option: &str, release: &str) -> Output {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parts/released.sh");
+    Command::new(script).args([option, release]).output().unwrap()
+}
+
+/// Returns the commit of a release that tests/parts/released.sh names.
+pub fn find_commit(release: &str) -> String {
+    String::from_utf8(ask_script("--commit", release).stdout).unwrap().trim().to_owned()
+}
+
 /// Fails the test if the program has not been built.
 fn find_program(release: &str) -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parts/released.sh");
-    let output = Command::new(script).args(["--built", release]).output().unwrap();
+    let output = ask_script("--built", release);
     let path = PathBuf::from(String::from_utf8(output.stdout).unwrap().trim());
     require(if release == "last" { "released" } else { "old-releases" }, output.status.success());
     path

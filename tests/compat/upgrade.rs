@@ -241,7 +241,7 @@ fn a_snapshot_of_release_0_5_is_restored_with_another_ca() {
 }
 
 /// Saves a snapshot with an earlier program, and restores it with this one. Returns the answer of the restore.
-fn restore_snapshot_of(released: &Path) -> Value {
+pub fn restore_snapshot_of(released: &Path) -> Value {
     let mut cluster = Cluster::prepared(1).of(released).form();
     cluster.put(0, "kept", "yes");
     let file = cluster.dir.path().join("saved");

@@ -26,8 +26,8 @@ declare -A TESTS_OF=(
   [keepalived]=''
   [faketime]='^(partition::clock::|cluster::disk_images::faketime_|cluster::elections::timed_never_two)'
   [fencing]='^cluster::fencing::(a_bmc_that|a_node_is_powered_off_through|when_no_level)'
-  [docker]='^partition::names::egress::|^hosts::tutorial::thirteen|^(contract::(docker|faults|refusals)::|partition::engines::(container|images)::|updates::an_updated_node|demo::containers::|cluster::(stacks::|stack_releases::|container_drains::|images::|existing_data::|data_backups::(containers|own_folders)::|data_backups::in_place::own_|imports::a_compose|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
-  [postgres]='^hosts::|^cluster::imports::a_compose|^partition::(data_faults::|front::|primaries::.*postgres)'
+  [docker]='^compat::manuals::(the|old)_|^partition::names::egress::|^hosts::tutorial::thirteen|^(contract::(docker|faults|refusals)::|partition::engines::(container|images)::|updates::an_updated_node|demo::containers::|cluster::(stacks::|stack_releases::|container_drains::|images::|existing_data::|data_backups::(containers|own_folders)::|data_backups::in_place::own_|imports::a_compose|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
+  [postgres]='^compat::manuals::old_backups_of_postgres|^hosts::|^cluster::imports::a_compose|^partition::(data_faults::|front::|primaries::.*postgres)'
   [pgbackrest]='^partition::primaries::(faults|backups|damage)::postgres'
   [postgres-new]='^partition::primaries::.*newest_postgres'
   [postgres-old]='^partition::primaries::backups::a_database_is_upgraded'
@@ -39,14 +39,14 @@ declare -A TESTS_OF=(
   [laptop]='^hosts::site::laptop::'
   [cgroup2]='^(cgroup2::|watchdog::a_host_whose)'
   [libvirt]='^(machines::|partition::engines::(machine|moves)::)'
-  [released]='^compat::(mixed::|rollouts::|upgrade::|every_key::old_|callers::the_released_command_line)'
-  [old-releases]='^compat::(assets::|upgrade::a_snapshot_of_release_0_5|every_key::old_|callers::the_oldest_)|^partition::primaries::conversion::'
+  [released]='^compat::(manuals::(the|old)_|mixed::|rollouts::|upgrade::|every_key::old_|callers::the_released_command_line)'
+  [old-releases]='^compat::(assets::|manuals::old_|upgrade::a_snapshot_of_release_0_5|every_key::old_|callers::the_oldest_)|^partition::primaries::conversion::'
   [python]='^compat::callers::a_program_of_the_released_api'
   [runtimes]='^cluster::(artifacts::java_node|tls_clients::curl_python_node)'
   [testers]='^cluster::rest::drawn_requests'
   [formats]='^(formats::|cluster::brought_files::archives)'
   [imports]='^formats::imports::'
-  [restic]='^hosts::tutorial::thirteen|^(cluster::data_backups|s3_fault_tests|partition::primaries::restic_backups)::'
+  [restic]='^compat::manuals::(the|old)_|^hosts::tutorial::thirteen|^(cluster::data_backups|s3_fault_tests|partition::primaries::restic_backups)::'
   [prometheus]='^cluster::(monitoring::the_rules_rest|tls_clients::prometheus)'
   [collector]='^cluster::monitoring::a_collector'
   # A test that needs one of these two has the program's name in its own, or is named here.
@@ -246,9 +246,9 @@ install_libvirt() {
 has_released() { tests/parts/released.sh --built last >/dev/null; }
 install_released() { tests/parts/released.sh last; }
 
-# The programs of 0.8 and 0.5.
-has_old-releases() { tests/parts/released.sh --built middle >/dev/null && tests/parts/released.sh --built oldest >/dev/null; }
-install_old-releases() { tests/parts/released.sh middle && tests/parts/released.sh oldest; }
+# The programs of 0.12, 0.8 and 0.5.
+has_old-releases() { local it; for it in previous middle oldest; do tests/parts/released.sh --built "$it" >/dev/null || return; done; }
+install_old-releases() { local it; for it in previous middle oldest; do tests/parts/released.sh "$it" || return; done; }
 
 # A Python client generated from the API of release 0.5.
 has_python() { [ -x "$(tests/parts/python.sh --built)" ]; }

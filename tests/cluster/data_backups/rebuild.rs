@@ -24,9 +24,13 @@ impl Drop for RebuiltHost {
 
 #[test]
 fn one_setting_and_one_command_bring_a_lost_cluster_back() {
+    rebuild_lost_cluster(Cluster::formed(1));
+}
+
+/// Fills and backs up this cluster of one node, loses it, and rebuilds it with the program under test.
+pub fn rebuild_lost_cluster(lost: Cluster) {
     let storage = tempfile::tempdir().unwrap();
     let place = storage.path().to_str().unwrap();
-    let lost = Cluster::formed(1);
     let folder = lost.data(0).join("instances/db.0/data");
     put_secret(&lost);
     deploy_notes(&lost, "db", &Value::Null);
