@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_model::document::yaml_text;
 use quorate_model::env_file::{EnvSyntax, Variables};
+use quorate_model::spec::SecretValues;
 
 use crate::context::{ImportContext, SourceKey};
 use crate::draft::{ServiceDraft, yaml_map};
@@ -72,7 +73,7 @@ impl ImportContext<'_> {
 }
 
 /// Writes a line from which a node reads exactly this value.
-fn write_assignment(name: &str, value: &str) -> String {
+pub(crate) fn write_assignment(name: &str, value: &str) -> String {
     if !value.contains(['\'', '\\', '\r']) {
         return format!("{name}='{value}'\n");
     }
@@ -139,21 +140,7 @@ impl<'a> VariableFiles<'a> {
         variables: Variables,
         at: &SourceKey,
     ) {
-        let mut parts: Vec<String> = Vec::new();
-        for (variable, value) in &variables {
-            let line = write_assignment(variable, value);
-            if line.len() > MAX_CONFIG_BYTES || line.contains('\0') || !is_storable_name(variable) {
-                let message = format!(
-                    "{variable} has an unusual name, a zero byte, or more than {MAX_CONFIG_BYTES} bytes"
-                );
-                return self.context.refuse(at, message, "pass the value in a file");
-            }
-            match parts.last_mut().filter(|part| part.len() + line.len() <= MAX_CONFIG_BYTES) {
-                Some(part) => part.push_str(&line),
-                None => parts.push(line),
-            }
-        }
-        for part in &parts {
+        for part in &write_parts(self.context, &variables, at) {
             pass_as_variables(draft, &self.context.add_generated_secret(name, path, part));
         }
         self.extend(variables, at);
@@ -169,4 +156,37 @@ impl<'a> VariableFiles<'a> {
 
 fn pass_as_variables(draft: &mut ServiceDraft, config: &str) {
     draft.push("configs", yaml_map([("name", yaml_text(config)), ("as", yaml_text("env"))]), draft.origin());
+}
+
+/// Writes variables as files that each fit into a configuration.
+fn write_parts(context: &ImportContext<'_>, variables: &Variables, at: &SourceKey) -> Vec<String> {
+    let mut parts: Vec<String> = Vec::new();
+    for (variable, value) in variables {
+        let line = write_assignment(variable, value);
+        if line.len() > MAX_CONFIG_BYTES || line.contains('\0') || !is_storable_name(variable) {
+            let message =
+                format!("{variable} has an unusual name, a zero byte, or more than {MAX_CONFIG_BYTES} bytes");
+            context.refuse(at, message, "pass the value in a file");
+            return Vec::new();
+        }
+        match parts.last_mut().filter(|part| part.len() + line.len() <= MAX_CONFIG_BYTES) {
+            Some(part) => part.push_str(&line),
+            None => parts.push(line),
+        }
+    }
+    parts
+}
+
+/// Stores the values of a service's references, which come from the file at `path`.
+pub(crate) fn store_inserted_values(
+    context: &ImportContext<'_>,
+    draft: &mut ServiceDraft,
+    name: &str,
+    path: &str,
+    values: &SecretValues,
+) {
+    for part in write_parts(context, values.expose(), &draft.origin()) {
+        let config = yaml_text(context.add_generated_secret(name, path, &part));
+        draft.push("configs", yaml_map([("name", config), ("as", yaml_text("values"))]), draft.origin());
+    }
 }

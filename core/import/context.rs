@@ -8,6 +8,8 @@ use std::fmt;
 use quorate_model::document::{
     DocumentError, ErrorCollector, Field, MAX_DOCUMENT_BYTES, TextPosition, decode_text,
 };
+use quorate_model::env_file::Variables;
+use quorate_model::spec::{SecretValues, write_reference};
 
 use crate::build_request::BuildRequest;
 use crate::configs::ImportedConfig;
@@ -22,6 +24,10 @@ const BYTES_PER_FILE: usize = 4_096;
 const MAX_SHOWN_CHARS: usize = 600;
 /// The most subjects that one note names.
 const MAX_SUBJECTS: usize = 8;
+/// A text of this length is unlikely to be in a refusal by chance.
+const TELLING_CHARS: usize = 8;
+/// Shorter values stay in a refusal, since replacing them would garble its own words.
+const MIN_HIDDEN_CHARS: usize = 4;
 pub(crate) const USE_COMMAND_LINE: &str = "save the file, and run quorate deploy -f FILE";
 
 /// A note or a refusal.
@@ -111,6 +117,26 @@ impl FoldedNote {
     }
 }
 
+/// What a restricted deploy has to know about the labels of a service with references.
+pub(crate) struct InsertedLabels {
+    pub filled: Variables,
+    /// True if all their values come from the stored variables, which the files cannot change.
+    pub are_stored: bool,
+}
+
+/// Replaces a value by its reference, also where the text has only its beginning.
+fn hide_value(text: &mut String, name: &str, value: &str) {
+    let shortest = value.char_indices().nth(TELLING_CHARS).map_or(value, |(end, _)| &value[..end]);
+    let reference = write_reference(name);
+    let mut from = 0;
+    while let Some(start) = text[from..].find(shortest).map(|at| from + at) {
+        let same = text[start..].chars().zip(value.chars()).take_while(|(one, other)| one == other);
+        let length: usize = same.map(|(c, _)| c.len_utf8()).sum();
+        text.replace_range(start..start + length, &reference);
+        from = start + reference.len();
+    }
+}
+
 pub(crate) struct ImportContext<'a> {
     pub options: &'a ImportOptions,
     pub host: Option<&'a dyn ImportHost>,
@@ -123,6 +149,11 @@ pub(crate) struct ImportContext<'a> {
     pub skipped_builds: RefCell<BTreeSet<String>>,
     /// The paths of the host that stand in for paths of an archive, by the latter.
     pub kept_folders: RefCell<BTreeMap<String, String>>,
+    /// By the name of the service.
+    pub inserted_labels: RefCell<BTreeMap<String, InsertedLabels>>,
+    pub shown_variables: RefCell<BTreeSet<String>>,
+    /// The values that files of variables have put into each line.
+    pub secret_lines: RefCell<BTreeMap<u32, SecretValues>>,
     /// By message, so that the notes of one kind become one line.
     notes: RefCell<BTreeMap<String, FoldedNote>>,
     files: RefCell<Vec<NumberedFile>>,
@@ -143,6 +174,9 @@ impl<'a> ImportContext<'a> {
             builds: RefCell::default(),
             skipped_builds: RefCell::default(),
             kept_folders: RefCell::default(),
+            inserted_labels: RefCell::default(),
+            shown_variables: RefCell::default(),
+            secret_lines: RefCell::default(),
             notes: RefCell::default(),
             files: RefCell::default(),
             line_count: Cell::new(0),
@@ -312,13 +346,28 @@ impl<'a> ImportContext<'a> {
     pub fn finish(mut self) -> Result<Vec<Remark>, Vec<Remark>> {
         let errors = std::mem::take(&mut self.errors).into_sorted();
         if !errors.is_empty() {
-            return Err(self.name_files(errors.into_iter().map(|error| (error, false)).collect()));
+            return Err(
+                self.name_files(errors.into_iter().map(|error| (self.hide_values(error), false)).collect())
+            );
         }
         let notes = self.notes.take().into_iter().map(|(message, note)| {
             let is_about_data = note.is_about_data;
             (note.describe(message), is_about_data)
         });
         Ok(self.name_files(notes.collect()))
+    }
+
+    /// A refusal quotes what it cannot read, and may end up in the log of a CI job.
+    fn hide_values(&self, mut error: DocumentError) -> DocumentError {
+        for (line, values) in self.secret_lines.borrow().iter() {
+            let least = if *line == error.line { MIN_HIDDEN_CHARS } else { TELLING_CHARS };
+            for (name, value) in values.expose().iter().filter(|(_, value)| value.len() >= least) {
+                for text in [&mut error.field, &mut error.message, &mut error.remedy] {
+                    hide_value(text, name, value);
+                }
+            }
+        }
+        error
     }
 
     fn name_files(&self, mut details: Vec<(DocumentError, bool)>) -> Vec<Remark> {

@@ -85,6 +85,12 @@ impl ServiceDraft {
         self.find(path)?.value.as_ref()
     }
 
+    /// The keys below a path that have a value.
+    pub fn list_values(&self, path: &str) -> impl Iterator<Item = (&str, &YamlValue)> {
+        let keys = self.find(path).into_iter().flat_map(|key| &key.keys);
+        keys.filter_map(|key| Some((key.name.as_str(), key.value.as_ref()?)))
+    }
+
     pub fn count_items(&self, path: &str) -> usize {
         self.find(path).map_or(0, |key| key.items.len())
     }
@@ -165,8 +171,15 @@ impl ServiceDraft {
             key == "name" && matches!(value, YamlValue::Text(name) if names.contains(name))
         };
         for key in self.0.keys.iter_mut().filter(|key| key.name == "configs") {
-            key.items
-                .retain(|(item, _)| !matches!(item, YamlValue::Map(pairs) if pairs.iter().any(is_named)));
+            key.items.retain_mut(|(item, _)| {
+                let YamlValue::Map(pairs) = item else { return true };
+                if !pairs.iter().any(is_named) {
+                    return true;
+                }
+                // Without this item, the service's references would be taken for plain text.
+                pairs.push(("text".to_owned(), yaml_text("")));
+                pairs.contains(&("as".to_owned(), yaml_text("values")))
+            });
         }
     }
 }

@@ -92,6 +92,11 @@ impl ImportOptions {
     pub(crate) fn has_releases(&self) -> bool {
         self.level.is_none_or(|level| level >= FeatureLevel::V0_13)
     }
+
+    /// True if the nodes insert the values of variables. A file that is only printed has to work without their secrets.
+    pub(crate) fn has_inserted_values(&self) -> bool {
+        self.level.is_some_and(|level| level >= FeatureLevel::V0_14)
+    }
 }
 
 /// A regular file that an imported file refers to.

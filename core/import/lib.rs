@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_services};
 
 pub use self::build_request::{BuildChoice, BuildNetwork, BuildRecipe, BuildRequest, Dockerfile};
-pub use self::compose::{is_front, review_stored_variables};
+pub use self::compose::{edit_variable, is_front, read_variables, review_stored_variables};
 pub use self::configs::ImportedConfig;
 use self::context::ImportContext;
 pub use self::context::Remark;
@@ -52,6 +52,8 @@ pub struct Imported {
     pub builds: Vec<BuildRequest>,
     /// The services that run their `image`, although they could be built.
     pub skipped_builds: BTreeSet<String>,
+    /// The variables from files whose values are part of the services, such as the tag of an image.
+    pub shown_variables: BTreeSet<String>,
     has_chosen_nodes: bool,
     drafts: Vec<ServiceDraft>,
 }
@@ -119,6 +121,7 @@ pub fn import_files(
         origins: context.origins.take(),
         builds: context.builds.take(),
         skipped_builds: context.skipped_builds.take(),
+        shown_variables: context.shown_variables.take(),
         has_chosen_nodes: options.node.is_some() || options.allows_any_node,
         notes: context.finish()?,
         drafts,

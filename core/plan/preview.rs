@@ -199,6 +199,7 @@ fn is_about(state: &State, command: &Command, slot: &SlotId) -> bool {
         | Command::StopService { service }
         | Command::DeleteService { service }
         | Command::RollBack { service, .. }
+        | Command::RollBackWithValues { service, .. }
         | Command::ChangeData(SlotId { service, .. }, _)
         | Command::Migrate { slot: SlotId { service, .. }, .. } => *service == slot.service,
         Command::Drain { node, .. } | Command::Fence { node, .. } => {

@@ -220,7 +220,9 @@ fn describe_step(kind: &OperationKind, step: &OperationStep) -> Option<ForeseenL
 
 /// A rollback of files that are rewritten in place starts and stops nothing, so its plan would be empty.
 pub(super) fn describe_rewritten_files(before: &State, after: &State, command: &Command) -> Option<String> {
-    let Command::RollBack { service, .. } = command else { return None };
+    let (Command::RollBack { service, .. } | Command::RollBackWithValues { service, .. }) = command else {
+        return None;
+    };
     let old = before.services.get(service)?;
     let new = after.services.get(service).filter(|new| new.version == old.version)?;
     let changed = new.spec.assets.configs.iter().filter(|config| !old.spec.assets.configs.contains(config));

@@ -60,6 +60,7 @@ mod release_mounts;
 mod release_rollback;
 mod releases;
 mod restores;
+mod rollback_secrets;
 mod rollouts;
 mod routes;
 mod runs;
@@ -149,6 +150,7 @@ pub use records::services::{Claim, EndedClaim, ServiceRecord, SlotRecord, StopOr
 pub use records::stacks::{FormerFolder, StackRecord};
 pub use relations::BrokenRelation;
 pub use release_rollback::{ProjectRollback, RollbackKind};
+pub use rollback_secrets::RollbackValues;
 use serde::{Deserialize, Serialize};
 pub use shutdowns::EXPECTED_RETURN;
 pub use slot_table::{SlotTable, slot_range};
@@ -288,6 +290,8 @@ pub struct State {
     pub sessions: RecordTable<SessionId, SessionRecord>,
     /// The owners of stopped stacks that were started for a one-off container, and when.
     pub woken_stacks: RecordTable<ServiceName, Revision>,
+    /// The containers of projects whose versions are from before level 16, and so may contain the values of variables.
+    pub plain_services: RecordTable<ServiceName, Revision>,
     /// Remembered answers.
     pub clients: RecordTable<ClientId, ClientRecord>,
 

@@ -15,7 +15,7 @@ use quorate_model::operator_rules::OperatorRules;
 use quorate_model::spec::{ServiceSpec, StackSpec};
 
 use crate::command::{Command, Influence};
-use crate::{NodeRecord, OperationKind, State, slot_range};
+use crate::{NodeRecord, OperationKind, RollbackValues, State, slot_range};
 
 /// Why a non-admin may not do something.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,7 +90,7 @@ impl OperatorCheck<'_> {
             Influence::Nothing => Ok(()),
             Influence::Service(service) => self.check_service(service),
             Influence::NewSpecs(specs) => specs.iter().try_for_each(|spec| self.check_deploy(spec)),
-            Influence::Rollback(service, to) => self.check_rollback(service, to),
+            Influence::Rollback(service, to, values) => self.check_rollback(service, to, values),
             Influence::Release(specs, order) => {
                 specs.iter().try_for_each(|spec| self.check_deploy(spec))?;
                 // A release that replaces an unfinished one decides the fate of its changes too.
@@ -100,7 +100,11 @@ impl OperatorCheck<'_> {
             }
             Influence::UndoneRollout(service) => {
                 self.check_undone_project(service)?;
-                self.check_rollback(service, self.state.rollouts.get(service).and_then(|it| it.previous))
+                self.check_rollback(
+                    service,
+                    self.state.rollouts.get(service).and_then(|it| it.previous),
+                    RollbackValues::Earlier,
+                )
             }
             Influence::Inside(service) => self.check_exec(service),
             Influence::OneOff(service, release) => {
@@ -121,6 +125,7 @@ impl OperatorCheck<'_> {
             },
             Influence::Config(name) => {
                 self.check_not_cluster_secret(name)?;
+                self.check_project_secret(name)?;
                 self.check_asset(&format!("the configuration {name}"), |spec| uses_config(spec, name))
             }
             Influence::Artifact(name) => self.check_asset(&format!("the artifact {name}"), |spec| {
@@ -156,13 +161,51 @@ impl OperatorCheck<'_> {
         // A new stack takes the data of the services that it names.
         spec.stack.iter().flat_map(|stack| &stack.services).try_for_each(|name| self.check_service(name))?;
         self.check_group_network(spec)?;
+        self.check_gained_project_secrets(spec)?;
         // An instance can print what it is given, so a secret of an admin's service would not stay secret.
         for name in spec.assets.stored_configs().map(|config| &config.name).chain(&spec.route.basic_auth) {
-            let is_secret =
-                self.state.configs.versions_of(name).any(|(_, it)| it.content.sealed_by.is_some());
-            if is_secret && !known.is_some_and(|record| uses_config(&record.spec, name)) {
+            if self.state.is_secret_config(name)
+                && !known.is_some_and(|record| uses_config(&record.spec, name))
+            {
                 self.check_asset(&format!("the secret {name}"), |other| uses_config(other, name))?;
             }
+        }
+        Ok(())
+    }
+
+    /// A service may keep a project's secret that an admin has given it, but gets no other.
+    fn check_gained_project_secrets(&self, spec: &ServiceSpec) -> Result<(), OperatorDenial> {
+        let known = self.state.services.get(&spec.name);
+        let files = spec.assets.stored_configs().map(|config| &config.name);
+        files
+            .chain(&spec.route.basic_auth)
+            .chain(spec.list_attach_secrets())
+            .filter(|name| !known.is_some_and(|record| uses_config(&record.spec, name)))
+            .try_for_each(|name| self.check_project_secret(name))
+    }
+
+    /// A project owns `PROJECT.env`, and the secrets that a deploy has made for any of its releases. They are for those
+    /// who may change all of the project.
+    fn check_project_secret(&self, name: &AssetName) -> Result<(), OperatorDenial> {
+        let state = self.state;
+        let mut owners: BTreeSet<&str> = name.as_str().strip_suffix(".env").into_iter().collect();
+        if state.is_secret_config(name) {
+            for ((project, _), release) in state.releases.iter() {
+                if name.as_str().starts_with(&format!("{project}-"))
+                    && release.members.values().any(|member| uses_config(&member.spec, name))
+                {
+                    owners.insert(project.as_str());
+                }
+            }
+        }
+        for spec in state.services.values().map(|record| &record.spec) {
+            let Some(project) = spec.group.as_ref().filter(|group| owners.contains(group.as_str())) else {
+                continue;
+            };
+            self.check_released(&spec.name).map_err(|denial| OperatorDenial {
+                because: format!("{name} belongs to the project {project}, and {}", denial.because),
+                ..denial
+            })?;
         }
         Ok(())
     }
@@ -218,27 +261,38 @@ impl OperatorCheck<'_> {
     fn check_undone_project(&self, name: &ServiceName) -> Result<(), OperatorDenial> {
         self.state
             .find_undone_project(name)
-            .map_or(Ok(()), |project| self.check_project_rollback(project, None))
+            .map_or(Ok(()), |project| self.check_project_rollback(project, None, RollbackValues::Today))
     }
 
-    fn check_project_rollback(&self, project: &GroupName, to: Option<u64>) -> Result<(), OperatorDenial> {
-        let Ok(rollback) = self.state.plan_project_rollback(project, to) else { return Ok(()) };
+    fn check_project_rollback(
+        &self,
+        project: &GroupName,
+        to: Option<u64>,
+        values: RollbackValues,
+    ) -> Result<(), OperatorDenial> {
+        let Ok(rollback) = self.state.plan_project_rollback_with(project, to, values) else { return Ok(()) };
         rollback.removed.iter().try_for_each(|name| self.check_service(name))?;
         rollback.members.values().try_for_each(|member| self.check_deploy(&member.spec))
     }
 
-    fn check_rollback(&self, name: &ServiceName, to: Option<Version>) -> Result<(), OperatorDenial> {
+    fn check_rollback(
+        &self,
+        name: &ServiceName,
+        to: Option<Version>,
+        values: RollbackValues,
+    ) -> Result<(), OperatorDenial> {
         if let Some(project) = self.state.find_project(name) {
-            self.check_project_rollback(&project, to.map(|number| number.0))?;
+            self.check_project_rollback(&project, to.map(|number| number.0), values)?;
         }
         self.check_service(name)?;
         for (member, version) in self.state.stacks.get(name).into_iter().flat_map(|stack| &stack.replaced) {
-            self.check_rollback(member, Some(*version))?;
+            self.check_rollback(member, Some(*version), values)?;
         }
         // If there is no such version, `apply` refuses the rollback and says so.
-        self.state
-            .spec_for_rollback(name, to)
-            .map_or(Ok(()), |spec| self.check_spec(&spec).and_then(|()| self.check_group_network(&spec)))
+        let Ok(spec) = self.state.spec_for_asked_rollback(name, to, values) else { return Ok(()) };
+        self.check_spec(&spec)?;
+        self.check_group_network(&spec)?;
+        self.check_gained_project_secrets(&spec)
     }
 
     /// Checks a spec that is to run. A restricted one needs only one node that takes it.

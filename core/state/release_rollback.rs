@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_model::ids::{GroupName, ServiceName};
 use quorate_model::spec::ServiceSpec;
 
-use crate::{CandidateRelease, Rejection, ReleaseFate, ReleaseMember, ReleaseMembers, State};
+use crate::{CandidateRelease, Rejection, ReleaseFate, ReleaseMember, ReleaseMembers, RollbackValues, State};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProjectRollback {
@@ -42,6 +42,16 @@ impl State {
         &self,
         project: &GroupName,
         to: Option<u64>,
+    ) -> Result<ProjectRollback, Rejection> {
+        self.plan_project_rollback_with(project, to, RollbackValues::Today)
+    }
+
+    /// A release that is given up returns to exactly what ran before it, whatever `values` says.
+    pub fn plan_project_rollback_with(
+        &self,
+        project: &GroupName,
+        to: Option<u64>,
+        values: RollbackValues,
     ) -> Result<ProjectRollback, Rejection> {
         let name = self.name_project(project).map_or_else(|| project.to_string(), |name| name.to_string());
         let refuse = |because: String| Rejection::Refused {
@@ -89,6 +99,9 @@ impl State {
         let mut members = wanted.members.clone();
         for member in members.values_mut() {
             self.keep_replicas(Arc::make_mut(&mut member.spec));
+            if values == RollbackValues::Today {
+                member.spec = self.keep_secrets(project, &member.spec, wanted.at);
+            }
         }
         self.keep_later_volumes(&mut members);
         self.keep_later_outside_mounts(&mut members);

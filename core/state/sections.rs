@@ -123,6 +123,7 @@ sections! {
     41 slot_pairs Written::IfUsed,
     42 releases Written::IfUsed,
     43 candidates Written::IfUsed,
+    93 plain_services Written::IfUsed,
 }
 
 impl State {

@@ -75,6 +75,7 @@ async fn roll_back(node_api: &dyn NodeApi, request: &mut RollBackServiceRequest)
     let command = rollouts::rollback_command(&state, request)?;
     let mut changes = rollouts::list_spec_changes(&state, &command);
     let mut notes = Vec::from_iter(rollouts::note_on_rollback(&state, &command));
+    notes.extend(crate::rollback_notes::note_on_values(node_api, &state, &command).await);
     let options = write::bind_to_state(request.options.take(), &state);
     let answer = write::submit_command(node_api, Some(options), command).await?;
     // A repeated answer was not decided on this State, so the computed changes do not apply to it.

@@ -36,11 +36,6 @@ pub(super) struct ConfigsApi(pub(super) Arc<dyn NodeApi>);
 
 type NumberedBody<'a> = (u64, &'a Arc<ConfigBody>);
 
-/// True if any version is sealed, which makes all versions of the configuration secret.
-fn is_secret(state: &State, name: &AssetName) -> bool {
-    state.configs.versions_of(name).any(|(_, it)| it.content.sealed_by.is_some())
-}
-
 fn require_version<'a>(
     state: &'a State,
     name: &AssetName,
@@ -81,7 +76,7 @@ fn diff_bodies(
 ) -> String {
     match (decode_text(&old.bytes), decode_text(&new.bytes)) {
         _ if old == new => String::new(),
-        _ if is_secret(state, name) => {
+        _ if state.is_secret_config(name) => {
             format!("versions {from} and {to} of the secret {name} differ\n")
         }
         (Ok(old), Ok(new)) if old != new => {
@@ -161,7 +156,7 @@ impl ConfigWrite {
         let mut changes = Vec::new();
         let mut notes = Vec::new();
         let newest = after.configs.find_version(name, 0).map_or(0, |(number, _)| number);
-        if newest > 1 && is_secret(after, name) && !is_secret(&self.before, name) {
+        if newest > 1 && after.is_secret_config(name) && !self.before.is_secret_config(name) {
             notes.push(format!("the earlier versions of {name} remain unencrypted in logs and snapshots; change the passwords that they hold"));
         }
         if name.as_str() == RECEIVERS_SECRET && !after.is_receivers_name(name) {
@@ -343,8 +338,9 @@ impl ConfigsApi {
         } else {
             EnvSyntax::choose(&text, self.allows_dotenv(&before, &name).await)
         };
-        let mut body =
-            self.build_body(&name, text.clone(), syntax, request.secret || is_secret(&before, &name)).await?;
+        let mut body = self
+            .build_body(&name, text.clone(), syntax, request.secret || before.is_secret_config(&name))
+            .await?;
         // A pipeline that puts the same file after an upgrade must neither change a value nor restart a service.
         let same = before
             .configs
@@ -378,7 +374,7 @@ impl ConfigsApi {
                     &name,
                     body.bytes.clone().into(),
                     body.env_syntax.clone(),
-                    is_secret(&before, &name),
+                    before.is_secret_config(&name),
                 )
                 .await?
                 .into();
@@ -450,7 +446,7 @@ impl ConfigService for ConfigsApi {
         let (name, state) = self.load_named(&request.get_ref().config).await?;
         let (version, body) = require_version(&state, &name, request.get_ref().version)?;
         let has_variables = name.as_str().ends_with(".env") || name.as_str().starts_with(SOURCE_PREFIX);
-        if request.get_ref().project_variables && has_variables && is_secret(&state, &name) {
+        if request.get_ref().project_variables && has_variables && state.is_secret_config(&name) {
             // An admin can read every secret from a snapshot anyway.
             if Caller::current().is_some_and(|caller| !caller.is_admin()) {
                 let reason = format!("only an admin may read the variables in {name}");
@@ -461,7 +457,7 @@ impl ConfigService for ConfigsApi {
             let text = self.0.assets().open_config(name, body.clone()).await.map_err(rejected_error)?;
             return Ok(Response::new(ConfigValue { version, value: text.into() }));
         }
-        if is_secret(&state, &name) {
+        if state.is_secret_config(&name) {
             return Err(rejected_error(format!("{name} is a secret; only instances get it")).into());
         }
         Ok(Response::new(ConfigValue { version, value: body.bytes.clone().into() }))

@@ -23,7 +23,8 @@ const NODE_VARIABLES: &str = "HOST PORT LOGS_DIR FENCING_TOKEN SERVICE SLOT INST
 type ConfigKey<'a> = (&'a AssetName, u64);
 
 fn list_env_configs(spec: &ServiceSpec) -> impl Iterator<Item = ConfigKey<'_>> {
-    spec.assets.configs.iter().filter(|it| it.path.is_none()).map(|it| (&it.name, it.version))
+    let configs = spec.assets.configs.iter().filter(|it| it.path.is_none() && !it.is_inserted);
+    configs.map(|it| (&it.name, it.version))
 }
 
 pub(super) async fn notes_on_deploy(
@@ -130,7 +131,7 @@ fn describe_overrides(spec: &ServiceSpec, files: &BTreeMap<ConfigKey<'_>, Variab
     let mut overridden: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for (source, variables) in configs.chain(spec.workload.environment().map(|it| ("spec.environment", it))) {
         for name in variables.keys() {
-            if let Some(earlier) = sources.insert(name, source) {
+            if let Some(earlier) = sources.insert(name, source).filter(|earlier| *earlier != source) {
                 overridden.entry((source, earlier)).or_default().push(name);
             }
         }

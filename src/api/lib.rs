@@ -35,6 +35,7 @@ mod put_batcher;
 mod read;
 mod release_orders;
 mod releases;
+mod rollback_notes;
 mod rollouts;
 mod run_logs;
 mod selection;

@@ -5,7 +5,7 @@ use quorate_model::level::FeatureLevel;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{FieldChange, RollBackServiceRequest, SteerRolloutRequest};
 use quorate_state::command::{Command, RolloutAction};
-use quorate_state::{ProjectRollback, RollbackKind, State};
+use quorate_state::{ProjectRollback, RollbackKind, RollbackValues, State};
 
 use super::deploy;
 
@@ -30,6 +30,10 @@ pub(super) fn rollback_command(state: &State, request: &RollBackServiceRequest) 
             .check_certificates_stay(&earlier)
             .map_err(|why| crate::write::rejection_error(&why, state.revision))?;
     }
+    // Before that level, every rollback brings the earlier values.
+    if request.with_values && state.level >= FeatureLevel::V0_14 {
+        return Ok(Command::RollBackWithValues { service, to });
+    }
     if state.level >= FeatureLevel::V0_4 {
         return Ok(Command::RollBack { service, to });
     }
@@ -48,22 +52,35 @@ pub(super) fn steering_command(request: &SteerRolloutRequest) -> Result<Command,
     Ok(Command::SteerRollout { service: request.service.parse()?, action })
 }
 
+pub(super) fn choose_values(command: &Command) -> RollbackValues {
+    match command {
+        Command::RollBackWithValues { .. } => RollbackValues::Earlier,
+        _ => RollbackValues::Today,
+    }
+}
+
 /// Returns `None` unless the command rolls a project back.
-fn plan_project_rollback(state: &State, command: &Command) -> Option<(GroupName, ProjectRollback)> {
+pub(super) fn plan_project_rollback(
+    state: &State,
+    command: &Command,
+    values: RollbackValues,
+) -> Option<(GroupName, ProjectRollback)> {
     let (project, to) = match command {
-        Command::RollBack { service, to } => (state.find_project(service)?, to.map(|number| number.0)),
+        Command::RollBack { service, to } | Command::RollBackWithValues { service, to } => {
+            (state.find_project(service)?, to.map(|number| number.0))
+        }
         Command::SteerRollout { service, action: RolloutAction::Undo } => {
             (state.find_undone_project(service)?.clone(), None)
         }
         _ => return None,
     };
-    let rollback = state.plan_project_rollback(&project, to).ok()?;
+    let rollback = state.plan_project_rollback_with(&project, to, values).ok()?;
     Some((project, rollback))
 }
 
 /// Lists the changes that a command makes to the specs of its service or project.
 pub(super) fn list_spec_changes(state: &State, command: &Command) -> Vec<FieldChange> {
-    if let Some((_, rollback)) = plan_project_rollback(state, command) {
+    if let Some((_, rollback)) = plan_project_rollback(state, command, choose_values(command)) {
         let changed = rollback.members.values().flat_map(|member| deploy::list_changes(state, &member.spec));
         // Each service that comes or goes has a line of its own.
         let changed = changed.filter(|change| change.path != "stack.services");
@@ -71,7 +88,10 @@ pub(super) fn list_spec_changes(state: &State, command: &Command) -> Vec<FieldCh
         return changed.chain(removed.map(|service| deploy::removed_service(&service.spec))).collect();
     }
     let list_for = |name: &ServiceName, to: Option<Version>| {
-        state.spec_for_rollback(name, to).map(|spec| deploy::list_changes(state, &spec)).unwrap_or_default()
+        state
+            .spec_for_asked_rollback(name, to, choose_values(command))
+            .map(|spec| deploy::list_changes(state, &spec))
+            .unwrap_or_default()
     };
     match command {
         Command::Deploy { spec } => deploy::list_changes(state, spec),
@@ -84,18 +104,23 @@ pub(super) fn list_spec_changes(state: &State, command: &Command) -> Vec<FieldCh
             let members = replaced.filter(|(name, _)| name != service && is_member(name));
             members.flat_map(|(name, version)| list_for(name, Some(*version))).collect()
         }
-        Command::RollBack { service, to } => list_for(service, *to),
+        Command::RollBack { service, to } | Command::RollBackWithValues { service, to } => {
+            list_for(service, *to)
+        }
         _ => Vec::new(),
     }
 }
 
 /// Says which release the rollback of a project leads to.
 pub(super) fn note_on_rollback(state: &State, command: &Command) -> Option<String> {
-    let (project, rollback) = plan_project_rollback(state, command)?;
+    let (project, rollback) = plan_project_rollback(state, command, choose_values(command))?;
     let (current, _) = state.current_release(&project)?;
     let outcome = match rollback.kind {
         RollbackKind::GiveUp(number) => {
             format!("{project} gives up release {number}, and returns to release {current}")
+        }
+        RollbackKind::Restore(number) if rollback.members.is_empty() && rollback.removed.is_empty() => {
+            format!("{project} runs the code of release {number} already")
         }
         RollbackKind::Restore(number) => {
             format!("{project} returns to release {number}; no step runs, and no data change")
@@ -137,7 +162,7 @@ mod tests {
                     cause: DeployCause::Deploy,
                 }
             });
-        let request = RollBackServiceRequest { service: "front".to_owned(), to: None, options: None };
+        let request = RollBackServiceRequest { service: "front".to_owned(), ..Default::default() };
         let is_allowed = [false, true].map(|stopped| {
             let record = ServiceRecord {
                 spec: versions[0].spec.clone(),

@@ -88,8 +88,11 @@ impl ServiceService for ServicesApi {
         let commands = crate::changes::parse_changes(&state, request.get_ref())?;
         let changes =
             commands.iter().flat_map(|command| rollouts::list_spec_changes(&state, command)).collect();
-        let notes =
+        let mut notes =
             Vec::from_iter(commands.iter().filter_map(|command| rollouts::note_on_rollback(&state, command)));
+        for command in &commands {
+            notes.extend(crate::rollback_notes::note_on_values(&*self.0, &state, command).await);
+        }
         let mut plan =
             PlanResponse { changes, ..read::plan_to_proto(self.preview_commands(commands).await?) };
         plan.notes.extend(notes);

@@ -51,14 +51,17 @@ pub struct VersionsArgs {
   quorate rollback web --to 3 --dry-run
   quorate rollback shop            a whole Compose project, to its previous release
 
-A rollback keeps the current number of instances. It does not wait for canaries, approval or a
-maintenance window.")]
+A rollback keeps the current number of instances, and the current secrets of a project. It does not
+wait for canaries, approval or a maintenance window.")]
 pub struct RollbackArgs {
     #[command(flatten)]
     target: RolloutTarget,
     /// Version or release to roll back to, from `quorate versions`; by default the last good one
     #[arg(long, value_name = "VERSION", value_parser = parse_version)]
     to: Option<u64>,
+    /// Also bring back the variables and secrets that a Compose project had then
+    #[arg(long)]
+    with_values: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -100,6 +103,7 @@ impl RollbackArgs {
         Change::RollBack(RollBackServiceRequest {
             service: self.target.service.clone(),
             to: self.to,
+            with_values: self.with_values,
             options: None,
         })
     }

@@ -111,11 +111,14 @@ fn build_change(command: &Command) -> Option<Change> {
         Command::CancelOperation { operation } => {
             Change::Cancel(CancelOperationRequest { operation: operation.0, options })
         }
-        Command::RollBack { service, to } => Change::RollBack(RollBackServiceRequest {
-            service: service.to_string(),
-            to: to.map(|to| to.0),
-            options,
-        }),
+        Command::RollBack { service, to } | Command::RollBackWithValues { service, to } => {
+            Change::RollBack(RollBackServiceRequest {
+                with_values: matches!(command, Command::RollBackWithValues { .. }),
+                service: service.to_string(),
+                to: to.map(|to| to.0),
+                options,
+            })
+        }
         Command::SteerRollout { service, action } => Change::Steer(SteerRolloutRequest {
             service: service.to_string(),
             action: action.name().to_owned(),

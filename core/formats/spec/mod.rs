@@ -171,6 +171,7 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
         (spec.primary.as_ref().is_some_and(|policy| policy.is_sync_auto), FeatureLevel::V0_13),
         (spec.route.has_keys_of_0_14(), FeatureLevel::V0_14),
         (spec.front.as_ref().is_some_and(|front| !front.trusted_proxies.is_empty()), FeatureLevel::V0_14),
+        (spec.has_inserted_values(), FeatureLevel::V0_14),
         (spec.has_ports_to_resolve(), FeatureLevel::V0_7),
         (!spec.assets.configs.iter().all(ConfigUse::is_plain), FeatureLevel::V0_7),
         (

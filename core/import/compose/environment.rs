@@ -7,6 +7,7 @@ use quorate_model::env_file::Variables;
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
 use super::merge::{keep_last, replace_in_place};
 use super::project::ComposeProject;
+use super::references::write_references;
 use super::variables::{parse_env_file, parse_raw_file};
 use crate::configs::{MAX_VARIABLES, VariableFiles};
 use crate::context::{ImportContext, SourceKey};
@@ -18,6 +19,7 @@ pub(super) fn translate_environment<'a>(
     keys: &mut ComposeKeys<'a>,
     draft: &mut ServiceDraft,
     service: &str,
+    definition: &Field<'_>,
 ) {
     let context = project.context;
     let mut own = Variables::new();
@@ -60,6 +62,9 @@ pub(super) fn translate_environment<'a>(
     }
     for (name, field) in &unset {
         context.note_about(field, "as in Compose, variables that are not set are not passed on", name);
+    }
+    if write_references(project, service, definition, &own, draft) {
+        return;
     }
     secret.retain(|name, value| files.variables.get(name) != Some(&*value));
     let at = draft.origin();
@@ -168,7 +173,16 @@ fn describe_file(
     if let Some(field) = keys.take("content") {
         let text = read_text(&field)?;
         context.count_bytes(&item.into(), text.len())?;
-        if !project.sources.list_secret_names(field.position()).is_empty() {
+        // A deploy replaces no container only to encrypt what the cluster has already.
+        let is_deployed = context
+            .options
+            .deployed
+            .iter()
+            .flat_map(|spec| &spec.assets.configs)
+            .any(|config| config.path.as_deref() == Some(target) && config.text.as_ref() == Some(&text));
+        let has_values =
+            context.options.has_inserted_values() && project.sources.find_written(field.position()).is_some();
+        if (has_values && !is_deployed) || !project.sources.list_secret_names(field.position()).is_empty() {
             return store_secret(&text, &field);
         }
         return Some(yaml_map([

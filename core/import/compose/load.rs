@@ -12,7 +12,7 @@ use super::merge::{
 };
 use super::numbers::respell_service;
 use super::variable_sources::{VariableScope, VariableSources};
-use super::variables::{Interpolation, list_references, parse_env_file};
+use super::variables::{Interpolation, parse_env_file};
 use super::volumes_from::expand_volumes_from;
 use crate::context::{ImportContext, SourceKey};
 use crate::input::InputFile;
@@ -219,11 +219,13 @@ impl ProjectLoader<'_> {
         let context = self.context;
         visit_values(document, "", &mut |node, key| {
             if let Some(text) = scalar_text(node).filter(|text| text.contains('$')) {
-                self.sources.record(node.place, list_references(text), scope);
                 let at = SourceKey::at_line(node.place.line, key);
-                let text = Interpolation { context, at: &at, scopes: &[&scope.values], is_secret: false }
+                let expanded = Interpolation { context, at: &at, scopes: &[&scope.values], is_secret: false }
                     .expand(text);
-                node.value = text_value(text.unwrap_or_default());
+                if expanded.is_some() {
+                    self.sources.record(context, node.place, text, scope);
+                }
+                node.value = text_value(expanded.unwrap_or_default());
             }
         });
         self.sources.read_declarations(context, document, scope);

@@ -113,7 +113,7 @@ pub(super) fn translate_service<'a>(
     }
     commands::translate_commands(context, &mut keys, &mut draft);
     commands::translate_health(context, &mut keys, &mut draft);
-    environment::translate_environment(project, &mut keys, &mut draft, name);
+    environment::translate_environment(project, &mut keys, &mut draft, name, field);
     limits::translate_limits(context, &mut keys, &mut deploy, &mut draft);
     translate_constraints(&mut deploy, &mut draft);
     let replicas = translate_replicas(&mut keys, &mut deploy, &mut draft);

@@ -1,12 +1,15 @@
-//! Remembers where the variables of a project came from. Many projects name their `.env` as an `env_file` too, and its
-//! values are then as secret in `environment: {PASSWORD: $PASSWORD}` as they are in the file.
+//! Remembers where the variables of a project came from, because a value is secret if it came from a file. Before
+//! level 16, and in a printed file, that holds only for a file which a service names under `env_file`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::document::{DocumentNode, DocumentValue, TextPosition};
 use quorate_model::env_file::Variables;
+use quorate_model::spec::{SecretValues, escape_references, write_reference};
 
+use super::extension_keys::EXTENSION;
 use super::merge::{find_child, find_child_mut, list_entries, list_items, scalar_text, text_value};
+use super::variables::{list_references, reduce_references};
 use crate::context::{ImportContext, SourceKey};
 
 /// The variables of the project, or of an included file.
@@ -17,8 +20,37 @@ pub(super) struct VariableScope {
     pub files: BTreeMap<String, String>,
 }
 
+/// A value as the file writes it. Only the variables that come from files are still references.
+pub(super) struct WrittenText {
+    pub text: String,
+    pub values: SecretValues,
+}
+
+/// The keys whose values stay secret: those that the node only hands to the engine, and the content of a config.
+fn is_kept_secret(path: &[&str]) -> bool {
+    matches!(
+        path,
+        ["services", _, "environment" | "labels" | "command" | "entrypoint"]
+            | ["services", _, "healthcheck", "test"]
+            | ["configs" | "secrets", _, "content"]
+    )
+}
+
+/// The keys in which nobody expects a value to stay secret.
+fn is_plainly_shown(path: &[&str]) -> bool {
+    matches!(
+        path,
+        ["name"]
+            | ["services", _, "image" | "ports" | "expose" | "build", ..]
+            | ["services", _, EXTENSION, "host" | "port"]
+            | [EXTENSION, "host" | "port"]
+    )
+}
+
 #[derive(Default)]
 pub(super) struct VariableSources {
+    /// The values that a file of variables has put something into.
+    written: BTreeMap<TextPosition, WrittenText>,
     /// For each value with references: the variables that it takes from files, and those files.
     inserted: BTreeMap<TextPosition, BTreeMap<String, String>>,
     /// The files that a service names under `env_file`.
@@ -28,15 +60,62 @@ pub(super) struct VariableSources {
 }
 
 impl VariableSources {
-    pub fn record<'t>(
+    /// `text` must have been expanded without an error.
+    pub fn record(
         &mut self,
+        context: &ImportContext<'_>,
         place: TextPosition,
-        names: impl IntoIterator<Item = &'t str>,
+        text: &str,
         scope: &VariableScope,
     ) {
-        for (name, path) in names.into_iter().filter_map(|name| scope.files.get_key_value(name)) {
+        for (name, path) in list_references(text).filter_map(|name| scope.files.get_key_value(name)) {
             self.inserted.entry(place).or_default().insert(name.clone(), path.clone());
         }
+        let mut values = SecretValues::default();
+        let text = reduce_references(text, &scope.values, &mut |name, value| {
+            if !scope.files.contains_key(name) {
+                return escape_references(value);
+            }
+            values.extend([(name.to_owned(), value.to_owned())]);
+            write_reference(name)
+        });
+        self.record_values(context, place, WrittenText { text, values });
+    }
+
+    /// Records a variable that `environment` passes on by its name.
+    fn record_name(
+        &mut self,
+        context: &ImportContext<'_>,
+        place: TextPosition,
+        name: &str,
+        scope: &VariableScope,
+    ) {
+        let (Some(path), Some(value)) = (scope.files.get(name), scope.values.get(name)) else { return };
+        self.inserted.entry(place).or_default().insert(name.to_owned(), path.clone());
+        let mut values = SecretValues::default();
+        values.extend([(name.to_owned(), value.clone())]);
+        self.record_values(context, place, WrittenText { text: write_reference(name), values });
+    }
+
+    fn record_values(&mut self, context: &ImportContext<'_>, place: TextPosition, written: WrittenText) {
+        if !written.values.is_empty() {
+            context
+                .secret_lines
+                .borrow_mut()
+                .entry(place.line)
+                .or_default()
+                .extend(written.values.expose().clone());
+            self.written.insert(place, written);
+        }
+    }
+
+    pub fn find_written(&self, place: TextPosition) -> Option<&WrittenText> {
+        self.written.get(&place)
+    }
+
+    /// The files whose variables the value at this position refers to.
+    pub fn list_files(&self, place: TextPosition) -> impl Iterator<Item = &str> {
+        self.inserted.get(&place).into_iter().flat_map(|files| files.values().map(String::as_str))
     }
 
     /// Fills in the items of `environment: [NAME]`. This cannot wait, because an included file has its own variables.
@@ -57,7 +136,7 @@ impl VariableSources {
                 continue;
             };
             if context.count_bytes(&SourceKey::at_line(item.place.line, name), value.len()).is_some() {
-                self.record(item.place, [name.as_str()], scope);
+                self.record_name(context, item.place, name, scope);
                 item.value = text_value(format!("{name}={value}"));
             }
         }
@@ -91,27 +170,48 @@ impl VariableSources {
             }
             let variables = find_child(&service.node, "environment").map(list_entries).unwrap_or_default();
             for variable in variables.iter().filter(|variable| variable.node.value == DocumentValue::Null) {
-                self.record(variable.node.place, [variable.key.as_str()], scope);
+                self.record_name(context, variable.node.place, &variable.key, scope);
             }
         }
-        for entry in services.iter().flat_map(|service| list_entries(&service.node)) {
-            if entry.key != "environment" && entry.key != "build" {
-                self.note_insertions(context, &entry.key, &entry.node);
-            }
-        }
+        self.note_shown_values(context, &[], root);
     }
 
-    fn note_insertions(&self, context: &ImportContext<'_>, key: &str, node: &DocumentNode) {
-        for name in self.list_secret_names(node.place) {
-            let message = "outside environment, the service file has the values that these variables of an env_file insert";
-            context.note_about(SourceKey::at_line(node.place.line, key), message, name);
+    fn note_shown_values(&self, context: &ImportContext<'_>, path: &[&str], node: &DocumentNode) {
+        let key = path.last().copied().unwrap_or_default();
+        let is_ignored = path.len() != 2 && key.starts_with("x-") && key != EXTENSION;
+        if is_ignored {
+            return;
+        }
+        let at = SourceKey::at_line(node.place.line, key);
+        let is_secret = (0..=path.len()).any(|end| is_kept_secret(&path[..end]));
+        if !is_secret && let Some(written) = self.find_written(node.place) {
+            let names = written.values.expose().keys();
+            context.shown_variables.borrow_mut().extend(names.clone().cloned());
+            for name in names.filter(|_| context.options.has_inserted_values() && !is_plainly_shown(path)) {
+                context.note_about(
+                    &at,
+                    "in this key, the values of these variables are not kept secret",
+                    name,
+                );
+            }
+        }
+        if let ["services", _, key, ..] = path
+            && !context.options.has_inserted_values()
+            && !["environment", "build"].contains(key)
+        {
+            for name in self.list_secret_names(node.place) {
+                let message = "outside environment, the service file has the values that these variables of an env_file insert";
+                context.note_about(SourceKey::at_line(node.place.line, key), message, name);
+            }
         }
         match &node.value {
             DocumentValue::List(items) => {
-                items.iter().for_each(|item| self.note_insertions(context, key, item));
+                items.iter().for_each(|item| self.note_shown_values(context, path, item));
             }
             DocumentValue::Map(entries) => {
-                entries.iter().for_each(|entry| self.note_insertions(context, key, &entry.node));
+                for entry in entries {
+                    self.note_shown_values(context, &[path, &[entry.key.as_str()]].concat(), &entry.node);
+                }
             }
             DocumentValue::Null | DocumentValue::Scalar { .. } => {}
         }

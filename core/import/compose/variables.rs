@@ -2,6 +2,7 @@
 //! `$NAME` alone, and knows no variables from outside the file.
 
 use quorate_model::env_file::Variables;
+use quorate_model::spec::escape_references;
 
 use crate::configs::is_storable_name;
 use crate::context::{ImportContext, Remark, SourceKey, USE_COMMAND_LINE};
@@ -55,6 +56,35 @@ fn split_braced(text: &str) -> Option<(&str, &str)> {
         is_skipped = c == '{' && !is_skipped;
     }
     last.map(|end| (&text[..end], &text[end + 1..]))
+}
+
+/// Reduces a text that was expanded without an error to plain `${NAME}` and `$$`. `refer` writes one variable that is set.
+pub(super) fn reduce_references(
+    mut text: &str,
+    variables: &Variables,
+    refer: &mut dyn FnMut(&str, &str) -> String,
+) -> String {
+    let mut reduced = String::new();
+    while let Some((before, after)) = text.split_once('$') {
+        reduced.push_str(before);
+        let (inner, rest) =
+            after.strip_prefix('{').and_then(split_braced).unwrap_or_else(|| split_name(after));
+        let (name, operation) = split_name(inner);
+        let value = variables.get(name).filter(|value| !(operation.starts_with(':') && value.is_empty()));
+        text = rest;
+        reduced.push_str(&match (operation.trim_start_matches(':').split_at_checked(1), value) {
+            _ if inner.is_empty() => {
+                text = rest.strip_prefix('$').unwrap_or(rest);
+                escape_references("$")
+            }
+            (Some(("-", other)), None) | (Some(("+", other)), Some(_)) => {
+                reduce_references(other, variables, refer)
+            }
+            (_, Some(value)) => refer(name, value),
+            (_, None) => String::new(),
+        });
+    }
+    reduced + text
 }
 
 impl Interpolation<'_> {
@@ -224,7 +254,7 @@ fn skip_blanks(text: &str) -> &str {
 }
 
 /// Returns the variable that the first statement sets, if any, and the remaining text.
-fn parse_statement<'t>(
+pub(super) fn parse_statement<'t>(
     values: &Interpolation<'_>,
     text: &'t str,
 ) -> Option<(Option<(String, String)>, &'t str)> {

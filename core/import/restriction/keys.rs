@@ -1,10 +1,11 @@
 //! Says of every key of a service whether a restricted deploy may change it.
 
+use quorate_model::env_file::Variables;
 use quorate_model::ids::ServiceName;
 use quorate_model::spec::{
     ConfigUse, ContainerOptions, ContainerWorkload, HealthPolicy, HealthProbe, NO_NEW_PRIVILEGES, Relations,
     Resources, ServiceAssets, ServiceSpec, SpecDefaults, StackSpec, StackVolume, StatePolicy, Volume,
-    Workload, parse_service,
+    Workload, escape_references, parse_service,
 };
 
 use super::host_access::{find_host_access, list_mounts};
@@ -110,16 +111,37 @@ impl ServiceChange<'_> {
             .ports
             .iter()
             .all(|port| port.host == 0 && listen.is_some_and(|listen| listen.closes(port, &[])));
-        compare! {
+        let mut keys = compare! {
             ContainerWorkload, old, new;
-            free: image pull command entrypoint environment working_dir limits;
+            free: image pull command entrypoint environment working_dir limits labels;
             fixed:
                 engine "executor",
                 user "spec.user" unless new.mounts.is_empty(),
                 ports "spec.ports" unless self.is_new && is_only_exposed,
                 mounts "spec.mounts",
                 network "spec.network" unless self.is_new && new.network.as_deref() == Some("none"),
-                labels "spec.labels",
+        };
+        keys.extend((!self.keeps_labels(&old.labels, &new.labels)).then_some("spec.labels"));
+        keys
+    }
+
+    /// Equal references are not enough, because the archive may bring the file that has their values.
+    fn keeps_labels(&self, old: &Variables, new: &Variables) -> bool {
+        let inserted = self.scope.context.inserted_labels.borrow();
+        let is_unchanged =
+            |config: &ConfigUse| self.scope.restriction.unchanged_configs.contains(config.name.as_str());
+        match (self.old.has_inserted_values(), inserted.get(self.new.name.as_str())) {
+            (false, None) => old == new,
+            (false, Some(labels)) => *old == labels.filled,
+            (true, None) => {
+                *old == new
+                    .iter()
+                    .map(|(name, text)| (name.clone(), escape_references(text)))
+                    .collect::<Variables>()
+            }
+            (true, Some(labels)) => {
+                old == new && (labels.are_stored || self.new.list_value_configs().all(is_unchanged))
+            }
         }
     }
 
@@ -254,6 +276,7 @@ fn is_plain_file(config: &ConfigUse) -> bool {
         text: _,
         is_executable: _,
         is_folder: _,
+        is_inserted: _,
     } = config;
     !*is_template && check.is_empty()
 }

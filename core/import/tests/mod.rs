@@ -6,6 +6,7 @@ mod crontab;
 mod failover;
 mod folder_volumes;
 mod own_folders;
+mod references;
 mod releases;
 mod restriction;
 mod unit;

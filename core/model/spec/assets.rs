@@ -15,11 +15,12 @@ use crate::ids::AssetName;
 const MAX_CONFIGS: usize = 32;
 const MAX_TEXT_BYTES: usize = 64 * 1024;
 const SIGHUP: i32 = 1;
-const FORM_NAMES: [(&str, ConfigForm); 4] = [
+const FORM_NAMES: [(&str, ConfigForm); 5] = [
     ("file", ConfigForm::File),
     ("env", ConfigForm::Variables),
     ("environment", ConfigForm::Variables),
     ("folder", ConfigForm::Folder),
+    ("values", ConfigForm::Values),
 ];
 
 /// The values of `configs.as`.
@@ -28,6 +29,7 @@ enum ConfigForm {
     File,
     Variables,
     Folder,
+    Values,
 }
 
 /// The files that a node puts in place before an instance starts. A deploy fills in the versions that the service file
@@ -70,6 +72,9 @@ pub struct ConfigUse {
     /// True if the content is an archive, which a container gets as a folder.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_folder: bool,
+    /// True if its variables replace the references in a container's texts, instead of entering the environment.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_inserted: bool,
 }
 
 impl ConfigUse {
@@ -86,6 +91,7 @@ impl ConfigUse {
             check: Vec::new(),
             is_executable: false,
             is_folder: false,
+            is_inserted: false,
         }
     }
 
@@ -158,7 +164,7 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("configs", "list", "none", "configs: [shop.yaml, {name: passwords, as: env}]", "Configurations stored with `quorate config put`, which instances receive as files or environment variables").rank(26),
     key("configs.name", "name", "required", "name: shop.yaml", "Name of the configuration"),
     key("configs.version", "number", "the newest", "version: 3", "Version to deploy"),
-    key("configs.as", "file, env or folder", "`file`", "as: env", "Provides the configuration as a file (file), turns its NAME=value lines into environment variables (env), or unpacks a stored folder for a container (folder)"),
+    key("configs.as", "file, env, folder or values", "`file`", "as: env", "Provides the configuration as a file (file), turns its NAME=value lines into environment variables (env), unpacks a stored folder for a container (folder), or inserts its values where a container's command, variables, labels or health check have ${NAME} (values)"),
     key("configs.executable", "true or false", "false", "executable: true", "Makes the file executable"),
     key("configs.path", "path", "its name", "path: conf/shop.yaml", "Where to write the file: relative to the unpacked artifact, or to the instance's folder if there is no artifact. For a container, use an absolute path"),
     key("configs.on_change", "rollout, signal, rewrite or nothing", "`rollout`; with a version, `nothing`", "on_change: signal", "Action when a new version is stored: replace the instances (rollout), update the file (rewrite), update the file and send a signal (signal), or nothing"),
@@ -222,6 +228,7 @@ fn parse_config_use(item: &Field<'_>, is_container: bool) -> Option<ConfigUse> {
     let form = map.get("as").map_or(Some(ConfigForm::File), |field| field.parse_choice(&FORM_NAMES))?;
     let is_file = form == ConfigForm::File;
     let is_folder = form == ConfigForm::Folder;
+    let is_inserted = form == ConfigForm::Values;
     let has_path = is_file || is_folder;
     let path = match map.get("path") {
         Some(field) if !has_path => {
@@ -252,7 +259,15 @@ fn parse_config_use(item: &Field<'_>, is_container: bool) -> Option<ConfigUse> {
         None => OnChange::Rollout,
     };
     match on_change {
-        _ if !is_file && (text.is_some() || is_template || !check.is_empty()) => {
+        _ if is_inserted && !is_container => {
+            item.report_error("only a container can have values inserted", "write as: env")
+        }
+        // A plan writes an empty text in place of values that are not stored yet.
+        _ if !is_file
+            && (text.as_ref().is_some_and(|text| !is_inserted || !text.is_empty())
+                || is_template
+                || !check.is_empty()) =>
+        {
             item.report_error("text, template and check apply only to files", "write as: file")
         }
         _ if !is_file && is_executable => {
@@ -292,6 +307,7 @@ fn parse_config_use(item: &Field<'_>, is_container: bool) -> Option<ConfigUse> {
             check,
             is_executable,
             is_folder,
+            is_inserted,
         }),
     }
 }
@@ -322,7 +338,7 @@ pub(super) fn config_yaml(config: &ConfigUse) -> YamlValue {
     out.insert_if_some("version", (config.version > 0).then(|| yaml_unquoted(config.version)));
     match &config.path {
         Some(path) => out.insert("path", yaml_text(path)),
-        None => out.insert("as", yaml_text("env")),
+        None => out.insert("as", yaml_text(if config.is_inserted { "values" } else { "env" })),
     }
     out.insert_if_some("as", config.is_folder.then(|| yaml_text("folder")));
     out.insert_flag("executable", config.is_executable);

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use super::inserted_values::{has_references, takes_references};
+use super::secrets::HIDDEN;
 use super::{
     ConfigUse, ContainerOptions, NamedPorts, ServiceSpec, Workload, address, assets, container,
     container_options, health, job, machine, placement, ports, process, resources, restart, service, stack,
@@ -44,23 +46,39 @@ impl fmt::Display for FieldChange {
 /// The changed fields, in the order of the canonical text, with removed fields last.
 pub fn diff_services(old: &ServiceSpec, new: &ServiceSpec) -> Vec<FieldChange> {
     let new_image = find_new_image(old, new);
-    let old = old.without_derived_keys().list_leaves();
-    let new = new.without_derived_keys().list_leaves();
-    let find = |leaves: &[(String, String)], path: &str| {
-        leaves.iter().find(|(other, _)| other == path).map(|(_, value)| value.clone())
-    };
+    let referring = (old.has_inserted_values(), new.has_inserted_values());
+    let mut old = old.without_derived_keys().list_leaves();
+    let mut new = new.without_derived_keys().list_leaves();
+    match referring {
+        (false, true) => hide_replaced_values(&mut old, &new),
+        (true, false) => hide_replaced_values(&mut new, &old),
+        _ => {}
+    }
     let changed = new.iter().filter_map(|(path, value)| {
-        let old_value = find(&old, path);
+        let old_value = find_leaf(&old, path);
         (old_value.as_ref() != Some(value)).then(|| FieldChange {
             path: path.clone(),
             old: old_value,
             new: Some(value.clone()),
         })
     });
-    let removed = old.iter().filter(|(path, _)| find(&new, path).is_none());
+    let removed = old.iter().filter(|(path, _)| find_leaf(&new, path).is_none());
     let removed =
         removed.map(|(path, value)| FieldChange { path: path.clone(), old: Some(value.clone()), new: None });
     changed.chain(new_image).chain(removed).collect()
+}
+
+fn find_leaf(leaves: &[(String, String)], path: &str) -> Option<String> {
+    leaves.iter().find(|(other, _)| other == path).map(|(_, value)| value.clone())
+}
+
+/// A version without references may contain the very values that the other version keeps secret.
+fn hide_replaced_values(plain: &mut [(String, String)], referring: &[(String, String)]) {
+    for (path, value) in plain.iter_mut().filter(|(path, _)| takes_references(path)) {
+        if find_leaf(referring, path).is_none_or(|other| has_references(&other)) {
+            HIDDEN.clone_into(value);
+        }
+    }
 }
 
 /// The change of a tag that now names another image. No file shows it, since the deploy records the image.
@@ -84,8 +102,22 @@ impl ServiceSpec {
     fn list_leaves(&self) -> Vec<(String, String)> {
         let mut leaves = self.to_yaml_value().leaf_values();
         leaves.retain(|(path, _)| !path.starts_with("configs"));
+        let mut configs = Vec::new();
         for (at, config) in self.assets.configs.iter().enumerate() {
-            let earlier = self.assets.configs[..at].iter().filter(|other| other.name == config.name).count();
+            // A rollback puts the earlier version of a secret before today's, for the variables that were removed since.
+            let is_later_version = |other: &ConfigUse| {
+                other.name == config.name && other.path.is_none() && other.version != config.version
+            };
+            if config.path.is_none() && self.assets.configs[at + 1..].iter().any(is_later_version) {
+                let path = format!("configs[{}].removed_variables", config.name);
+                leaves.retain(|(other, _)| *other != path);
+                leaves.push((path, format!("from version {}", config.version)));
+            } else if config.is_stored() || !config.is_inserted {
+                configs.push(config);
+            }
+        }
+        for (at, &config) in configs.iter().enumerate() {
+            let earlier = configs[..at].iter().filter(|other| other.name == config.name).count();
             let name = if earlier == 0 {
                 config.name.to_string()
             } else {
@@ -101,6 +133,7 @@ impl ServiceSpec {
             });
             let values =
                 assets::config_yaml(&ConfigUse { text, ..config.clone() }).leaf_values().into_iter().skip(1);
+            let values = values.filter(|(key, _)| !config.is_inserted || key == "version");
             leaves.extend(values.map(|(key, value)| (format!("configs[{name}].{key}"), value)));
         }
         leaves

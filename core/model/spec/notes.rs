@@ -55,7 +55,7 @@ pub fn notes_on_unread_syntax(spec: &ServiceSpec) -> impl Iterator<Item = String
         .environment()
         .into_iter()
         .flat_map(|all| all.iter().filter_map(move |(name, value)| note_on_variable(name, value, all)));
-    commands.chain(environment)
+    commands.chain(environment).filter(|_| !spec.has_inserted_values())
 }
 
 /// Warnings about service names that differ only in case, and therefore name two services.

@@ -8,7 +8,7 @@ use crate::database::{DatabaseSpec, FirstData};
 use crate::front::FrontSpec;
 use crate::spec::{self, HealthProbe, ServiceSpec, UnitSource, Workload};
 
-const HIDDEN: &str = "(hidden)";
+pub(super) const HIDDEN: &str = "(hidden)";
 
 impl ServiceSpec {
     /// The service as a viewer may see it.
@@ -68,7 +68,7 @@ visibility! {
     spec::NamedPorts { shown: own published probed }
     FloatingAddress { shown: ip interface attach secret }
     spec::ServiceAssets { shown: artifact sgrid_variables failure; filtered: configs }
-    spec::ConfigUse { shown: name version path on_change is_template check is_executable is_folder; filtered: text }
+    spec::ConfigUse { shown: name version path on_change is_template check is_executable is_folder is_inserted; filtered: text }
     spec::Hooks { shown: ; filtered: before_start after_stop }
     spec::Hook { shown: command timeout }
     spec::StatePolicy { shown: dir max_loss shared_paths from_image declines_backup; filtered: standby backup }

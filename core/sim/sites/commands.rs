@@ -51,7 +51,7 @@ impl OperatorCommand {
             Command::StopService { .. } => Self::Stop,
             Command::DeleteService { .. } => Self::Delete,
             Command::PurgeService { .. } => Self::Purge,
-            Command::RollBack { .. } => Self::RollBack,
+            Command::RollBack { .. } | Command::RollBackWithValues { .. } => Self::RollBack,
             Command::SteerRollout { .. } => Self::SteerRollout,
             Command::ChangeHold(_, HoldChange::Begin { .. }) => Self::Hold,
             Command::ChangeHold(_, HoldChange::Release) => Self::Unhold,

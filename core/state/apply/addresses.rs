@@ -102,6 +102,7 @@ impl EntryApplier<'_> {
             }
             Command::Scale { service, .. }
             | Command::RollBack { service, .. }
+            | Command::RollBackWithValues { service, .. }
             | Command::StopService { service }
             | Command::DeleteService { service }
             | Command::PurgeService { service } => check(service),

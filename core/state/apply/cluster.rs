@@ -55,6 +55,9 @@ impl EntryApplier<'_> {
             self.state.check_level(level)?;
             let recorded_data = self.state.records_data();
             let kept_disks = self.state.level >= FeatureLevel::V0_12;
+            if level >= FeatureLevel::V0_14 && self.state.level < FeatureLevel::V0_14 {
+                self.record_plain_services();
+            }
             self.state.level = level;
             if self.state.records_data() && !recorded_data {
                 self.record_existing_data();

@@ -181,7 +181,8 @@ impl EntryApplier<'_> {
             | Command::DeployRelease { specs, .. } => specs.iter().map(|spec| &spec.name).collect(),
             Command::Scale { service, .. }
             | Command::Restart { service }
-            | Command::RollBack { service, .. } => {
+            | Command::RollBack { service, .. }
+            | Command::RollBackWithValues { service, .. } => {
                 vec![service]
             }
             // A migration's rollback could otherwise restart an instance on its source after the service was stopped.

@@ -19,6 +19,7 @@ mod data_moves;
 mod database_backup_tests;
 mod database_backups;
 mod delegation;
+mod earlier_values;
 mod exec_role;
 mod existing_data;
 #[cfg(test)]
@@ -108,6 +109,7 @@ use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
 
 use super::{Advice, Answer, AuditRecord, Evidence, Rejection, Reply, State, codec};
+use crate::RollbackValues;
 use crate::command::{Actor, Command, Proposal};
 use crate::event::{Event, EventRecord, Severity};
 
@@ -301,7 +303,12 @@ impl EntryApplier<'_> {
             Command::ConfirmSecret { node, begun, phase } => self.confirm_secret(node, *begun, *phase),
             Command::EndOldSecret => self.end_old_secret(),
             Command::RequireEncryption { on } => self.require_encryption(*on),
-            Command::RollBack { service, to } => self.roll_back_on_request(service, *to),
+            Command::RollBack { service, to } => {
+                self.roll_back_on_request(service, *to, RollbackValues::Today)
+            }
+            Command::RollBackWithValues { service, to } => {
+                self.roll_back_on_request(service, *to, RollbackValues::Earlier)
+            }
             Command::SteerRollout { service, action } => self.steer_rollout(service, *action),
             Command::SetOnFailure(choice) => self.set_on_failure(*choice),
             Command::SetGroupRules { group, rules } => self.set_group_rules(group, rules),
@@ -408,7 +415,7 @@ impl EntryApplier<'_> {
             | Command::DeployRelease { specs, .. } => {
                 specs.iter().filter_map(|spec| service(&spec.name)).max_by_key(|(_, changed)| *changed)
             }
-            Command::RollBack { service: id, .. } => {
+            Command::RollBack { service: id, .. } | Command::RollBackWithValues { service: id, .. } => {
                 let project = state.find_project(id);
                 let Some((_, newest)) = project.and_then(|project| state.releases_of(&project).next()) else {
                     return service(id);

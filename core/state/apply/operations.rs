@@ -9,7 +9,7 @@ use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_te
 use crate::event::Event;
 use crate::{
     Act, DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, NodeProof, Operation,
-    OperationEnd, OperationKind, OperationResult, Rejection, Reply, advise,
+    OperationEnd, OperationKind, OperationResult, Rejection, Reply, RollbackValues, advise,
 };
 
 impl EntryApplier<'_> {
@@ -366,7 +366,7 @@ impl EntryApplier<'_> {
             }
             OperationKind::Rollout(rollout) if self.state.rollouts.contains_key(&rollout.service) => {
                 match self.state.find_undone_project(&rollout.service).cloned() {
-                    Some(project) => self.roll_back_project(&project, None),
+                    Some(project) => self.roll_back_project(&project, None, RollbackValues::Today),
                     None => self.undo_rollout(&rollout.service, "cancelled"),
                 }
             }

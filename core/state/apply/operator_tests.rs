@@ -154,3 +154,33 @@ fn an_operator_releases_a_stack_whose_backups_stay_unchanged() {
     cluster.state.level = FeatureLevel::V0_12;
     assert!(!may(&cluster, "one", "two"));
 }
+
+#[test]
+fn the_variables_of_a_reserved_project_are_reserved_too() {
+    let mut cluster = Cluster::of(&["n1"]);
+    allow(&mut cluster, "n1", "app");
+    let put = |name: &str| {
+        let sealed_by = Some(quorate_model::asset::Digest([1; 32]));
+        let body = Arc::new(ConfigBody { bytes: vec![1], sealed_by, env_syntax: EnvSyntax::Literal });
+        Command::ChangeAsset(
+            name.parse().unwrap(),
+            AssetChange::PutConfig { body, replaces: None, is_held: false },
+        )
+    };
+    let deploy = |cluster: &Cluster, text: &str, is_admin: bool| {
+        let mut spec = parse_service(text, &SpecDefaults::default()).unwrap();
+        cluster.state.mark_restricted(&mut spec, is_admin);
+        Command::Deploy { spec: Arc::new(spec) }
+    };
+    for (project, user) in [("shop", "root"), ("blog", "app")] {
+        let name = format!("{project}.env");
+        cluster.ok(put(&name));
+        let member = format!("name: {project}-web\ngroup: {project}\nspec: {{command: [run], user: {user}}}");
+        cluster.ok(deploy(&cluster, &member, true));
+        let reader = format!("name: reader\nspec: {{command: [run], user: app}}\nconfigs: [{name}]");
+        let delete = Command::ChangeAsset(name.parse().unwrap(), AssetChange::DeleteConfig);
+        for command in [put(&name), delete, deploy(&cluster, &reader, false)] {
+            assert_eq!(cluster.state.check_operator_command(&command).is_ok(), user == "app", "{command:?}");
+        }
+    }
+}

@@ -8,12 +8,17 @@ use crate::command::ReleaseOrder;
 use crate::event::Severity;
 use crate::{
     CandidateRelease, ProjectRollback, Rejection, ReleaseFailure, ReleaseFate, ReleaseMember, ReleaseTurn,
-    Reply, RollbackKind, SlotRuns,
+    Reply, RollbackKind, RollbackValues, SlotRuns,
 };
 
 impl EntryApplier<'_> {
-    pub(super) fn roll_back_project(&mut self, project: &GroupName, to: Option<u64>) -> CommandResult {
-        let rollback = self.state.plan_project_rollback(project, to)?;
+    pub(super) fn roll_back_project(
+        &mut self,
+        project: &GroupName,
+        to: Option<u64>,
+        values: RollbackValues,
+    ) -> CommandResult {
+        let rollback = self.state.plan_project_rollback_with(project, to, values)?;
         let because = describe_request(&self.requester_name());
         let replaces = self.state.candidates.get(project).map(|candidate| candidate.number);
         let is_same = rollback.members.is_empty() && rollback.removed.is_empty() && replaces.is_none();

@@ -70,6 +70,7 @@ impl EntryApplier<'_> {
                 self.release_job(name);
             }
         }
+        self.remove_earlier_values(project);
         self.emit_note("project", project, Severity::Ok, format!("release {number} is done"));
         self.delete_members(candidate.pruned.clone());
         // A service that requires one of them may have been deployed since the release began.

@@ -13,8 +13,8 @@ use quorate_model::spec::ServiceSpec;
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::{OperationStep, RolloutAction};
 use crate::{
-    OperationKind, OperationResult, ReleaseTurn, Reply, RolloutProgress, RolloutStage, ServiceRecord,
-    slot_range,
+    OperationKind, OperationResult, ReleaseTurn, Reply, RollbackValues, RolloutProgress, RolloutStage,
+    ServiceRecord, slot_range,
 };
 
 impl EntryApplier<'_> {
@@ -211,7 +211,7 @@ impl EntryApplier<'_> {
         if action == RolloutAction::Undo
             && let Some(project) = self.state.find_undone_project(name).cloned()
         {
-            return self.roll_back_project(&project, None);
+            return self.roll_back_project(&project, None, RollbackValues::Today);
         }
         let step = match action {
             RolloutAction::Pause => OperationStep::Pause,
@@ -323,22 +323,37 @@ impl EntryApplier<'_> {
         Ok(reply)
     }
 
-    pub(super) fn roll_back_on_request(&mut self, name: &ServiceName, to: Option<Version>) -> CommandResult {
+    pub(super) fn roll_back_on_request(
+        &mut self,
+        name: &ServiceName,
+        to: Option<Version>,
+        values: RollbackValues,
+    ) -> CommandResult {
         if let Some(project) =
             self.state.find_project(name).filter(|_| self.state.level >= FeatureLevel::V0_13)
             && self.state.releases_of(&project).next().is_some()
         {
-            return self.roll_back_project(&project, to.map(|number| number.0));
+            return self.roll_back_project(&project, to.map(|number| number.0), values);
         }
         if self.state.find_stack_spec(name).is_some() {
             return self.roll_back_stack(name, to);
         }
-        self.restore_version(name, to, &describe_request(&self.requester_name()))
+        self.restore_with_values(name, to, values, &describe_request(&self.requester_name()))
     }
 
     fn restore_version(&mut self, name: &ServiceName, to: Option<Version>, because: &str) -> CommandResult {
+        self.restore_with_values(name, to, RollbackValues::Earlier, because)
+    }
+
+    fn restore_with_values(
+        &mut self,
+        name: &ServiceName,
+        to: Option<Version>,
+        values: RollbackValues,
+        because: &str,
+    ) -> CommandResult {
         let old = self.require_live_service(name)?;
-        let spec = self.state.spec_for_rollback(name, to)?;
+        let spec = self.state.spec_for_asked_rollback(name, to, values)?;
         self.check_spec(&spec, old.exclusive)?;
         self.check_deployed_relations(std::slice::from_ref(&spec))?;
         self.with_volumes_and_routes(std::slice::from_ref(&spec), |entry| {

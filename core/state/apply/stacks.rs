@@ -15,7 +15,7 @@ use quorate_model::stack_volumes::{FoundVolumes, MAX_KEPT_VOLUMES, MountPoint, R
 use super::services::limit_exceeded;
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::event::Severity;
-use crate::{Act, Rejection, Reply, StackRecord, State, advise};
+use crate::{Act, Rejection, Reply, RollbackValues, StackRecord, State, advise};
 
 impl EntryApplier<'_> {
     /// Runs `store`, which deploys these specs, together with what follows for volumes and routes.
@@ -227,7 +227,7 @@ impl EntryApplier<'_> {
         }
         self.all_or_nothing(|entry, _| {
             for (name, version) in &replaced {
-                entry.roll_back_on_request(name, Some(*version))?;
+                entry.roll_back_on_request(name, Some(*version), RollbackValues::Earlier)?;
             }
             entry.state.stacks.update(owner, |record| record.replaced.clear());
             Ok(Reply::Accepted)

@@ -402,6 +402,11 @@ pub enum Command {
     SetExecRole(Option<quorate_model::access::Role>),
     /// Creates a one-off container, and the session with which it ends. The reply is the container's number.
     StartOneOff(Box<OneOffOrder>),
+    /// Like `RollBack`, and also brings back the secrets of that time.
+    RollBackWithValues {
+        service: ServiceName,
+        to: Option<Version>,
+    },
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

@@ -16,6 +16,7 @@ use super::{
     AssetChange, Command, DelegationAction, DelegationStep, OperationStep, ReleaseOrder, RolloutAction,
     SessionChange,
 };
+use crate::RollbackValues;
 
 /// What a command influences, as far as the rules for operators care. `operator_access.rs` checks each kind.
 pub(crate) enum Influence<'a> {
@@ -26,7 +27,7 @@ pub(crate) enum Influence<'a> {
     NewSpecs(&'a [Arc<ServiceSpec>]),
     Release(&'a [Arc<ServiceSpec>], &'a ReleaseOrder),
     /// A service, and the version that it returns to.
-    Rollback(&'a ServiceName, Option<Version>),
+    Rollback(&'a ServiceName, Option<Version>, RollbackValues),
     /// A service, and the version that it had before its rollout.
     UndoneRollout(&'a ServiceName),
     /// A service, and everything that it shares with other services.
@@ -190,7 +191,16 @@ impl Command {
             }
             Self::RollBack { service, to } => {
                 let version = to.map(|to| format!(" --to {to}")).unwrap_or_default();
-                asked(Level::V0_4, Influence::Rollback(service, *to), format!("rollback {service}{version}"))
+                asked(
+                    Level::V0_4,
+                    Influence::Rollback(service, *to, RollbackValues::Today),
+                    format!("rollback {service}{version}"),
+                )
+            }
+            Self::RollBackWithValues { service, to } => {
+                let version = to.map(|to| format!(" --to {to}")).unwrap_or_default();
+                let influence = Influence::Rollback(service, *to, RollbackValues::Earlier);
+                asked(Level::V0_14, influence, format!("rollback {service}{version} --with-values"))
             }
             Self::SteerRollout { service, action } => {
                 let is_undo = *action == RolloutAction::Undo;

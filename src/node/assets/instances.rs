@@ -20,7 +20,7 @@ use quorate_model::effect::{Effect, StartInstance};
 use quorate_model::env_file::Variables;
 use quorate_model::ids::{AssetName, SlotId, Token};
 use quorate_model::observation::{Health, InstancePhase, InstanceReport};
-use quorate_model::spec::{ConfigUse, OnChange, ServiceSpec};
+use quorate_model::spec::{ConfigUse, OnChange, SecretValues, ServiceSpec};
 use quorate_model::units::Millis;
 use quorate_reconcile::reconcile;
 use quorate_state::{State, Supply, codec};
@@ -303,8 +303,12 @@ impl LoadedAssets {
                         .map(|port| ("SGRID_TARGET_PORT".to_owned(), port.to_string())),
                 );
             }
+            let mut values = SecretValues::default();
             for (at, (config, text)) in spec.assets.configs.iter().zip(&self.texts).enumerate() {
                 match &config.path {
+                    None if config.is_inserted => {
+                        values.extend(parse_variables(&node.applied_state(), config, text)?);
+                    }
                     Some(_) if !config.is_plain() => {}
                     Some(path) => files
                         .write_config(at, path, text)
@@ -314,6 +318,13 @@ impl LoadedAssets {
             }
             files.note_known_versions()?;
             files.note_clean_copy(id.token)?;
+            let filled;
+            let (spec, files) = if spec.has_inserted_values() {
+                filled = spec.with_variables([]).insert_values(&values).map_err(anyhow::Error::msg)?;
+                (&filled, open_files(&node, &id.slot, &filled)?)
+            } else {
+                (&*spec, files)
+            };
             variables.extend(spec.workload.environment().cloned().unwrap_or_default());
             Ok(files.point_spec_at_files(variables.into_iter().collect()))
         })

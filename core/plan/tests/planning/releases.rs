@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use quorate_model::asset::{ConfigBody, Digest};
+use quorate_model::env_file::EnvSyntax;
 use quorate_model::ids::Version;
 use quorate_model::image::WantedImage;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{Health, InstanceNote, SupplyReport, SupplyStage, Unavailable};
 use quorate_model::spec::{ExecutorKind, OnFailure, SpecDefaults, parse_services};
-use quorate_state::command::{Command, ReleaseOrder};
+use quorate_state::command::{AssetChange, Command, ReleaseOrder};
 use quorate_state::plan_report::ChoiceAction;
 use quorate_state::{ReleaseFate, Reply, codec};
 
@@ -349,4 +351,71 @@ fn the_same_file_gives_the_failing_instance_of_a_held_release_a_new_attempt() {
         assert_eq!(take_changes(&mut world), "-db/0 +db/0");
         assert_eq!(fate(&world), (3, ReleaseFate::Done));
     }
+}
+
+fn put_secret(world: &mut World, name: &str, content: u8) {
+    let body =
+        ConfigBody { bytes: vec![content], sealed_by: Some(Digest([1; 32])), env_syntax: EnvSyntax::Literal };
+    let change = AssetChange::PutConfig { body: Arc::new(body), replaces: None, is_held: true };
+    world.ask(Command::ChangeAsset(name.parse().unwrap(), change));
+}
+
+/// Releases one container with this image, variable and configurations.
+fn release_with(world: &mut World, image: u32, key: &str, configs: &str) {
+    let text = format!(
+        "{{name: web, group: shop, executor: docker, configs: [{configs}], \
+         spec: {{image: 'web:{image}', environment: {{KEY: '{key}'}}}}}}"
+    );
+    let mut spec = parse_services(&text, &SpecDefaults::default()).unwrap().remove(0);
+    spec.assets = world.state.pin_assets(&spec.name, &spec.assets).unwrap();
+    let order = Box::new(ReleaseOrder::new("shop".parse().unwrap()));
+    carry_out(world, Command::DeployRelease { specs: vec![Arc::new(spec)], order });
+}
+
+fn list_configs(world: &World) -> Vec<String> {
+    let configs = &world.state.services.get(&slot("web/0").service).unwrap().spec.assets.configs;
+    configs.iter().map(|config| format!("{}@{}", config.name, config.version)).collect()
+}
+
+#[test]
+fn a_rollback_keeps_todays_secrets_unless_it_is_asked_for_the_earlier_ones() {
+    let mut world = with_release("web:1");
+    for (image, content) in [(2, 1), (3, 2), (3, 3)] {
+        ["shop-env", "shop-key"].iter().for_each(|name| put_secret(&mut world, name, content));
+        release_with(&mut world, image, "", "{name: shop-env, as: env}, shop-key");
+    }
+    // As a failed release leaves it.
+    put_secret(&mut world, "shop-key", 4);
+    assert!(world.state.plan_project_rollback(&"shop".parse().unwrap(), None).unwrap().members.is_empty());
+    carry_out(&mut world, rollback(Some(2)));
+    assert_eq!(list_configs(&world), ["shop-env@1", "shop-env@3", "shop-key@3"]);
+    carry_out(
+        &mut world,
+        Command::RollBackWithValues { service: "shop".parse().unwrap(), to: Some(Version(3)) },
+    );
+    assert_eq!(list_configs(&world), ["shop-env@2", "shop-key@2"]);
+}
+
+#[test]
+fn a_release_with_references_takes_their_values_out_of_the_earlier_versions() {
+    let mut world = World::of_this_release(&["n1"]);
+    world.executor("n1", ExecutorKind::Docker, None);
+    release_with(&mut world, 2, "db:hush", "");
+    world.ask(Command::RaiseLevel { to: FeatureLevel::V0_14 });
+    put_secret(&mut world, "shop-web-variables", 1);
+    release_with(&mut world, 3, "db:${KEY}", "{name: shop-web-variables, as: values}");
+    let versions =
+        world.state.services.values().flat_map(|service| &service.versions).map(|known| &known.spec);
+    let members = world.state.releases.values().flat_map(|release| release.members.values());
+    for spec in versions.chain(members.map(|member| &member.spec)) {
+        assert!(!spec.to_yaml().contains("hush"), "{}", spec.to_yaml());
+    }
+    carry_out(&mut world, rollback(None));
+    assert_eq!(list_configs(&world), ["shop-web-variables@1"]);
+
+    // Since that level, a plain text is no secret, so a rollback has to restore it.
+    release_with(&mut world, 4, "db:plain", "");
+    release_with(&mut world, 5, "db:${KEY}", "{name: shop-web-variables, as: values}");
+    carry_out(&mut world, rollback(None));
+    assert!(list_configs(&world).is_empty());
 }
