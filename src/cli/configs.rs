@@ -25,12 +25,14 @@ use crate::output_format::{OutputFormat, print, print_json, print_note};
 use crate::report::{print_plan, report_deploy, report_write};
 use crate::table::{TextTable, format_time};
 use crate::terminal::UntrustedOutput;
+use crate::variables::{VariableArgs, change_variable, list_variables};
 use crate::wait::WaitArgs;
 
 pub(super) const EXAMPLES: &str = "Examples:
   quorate config put shop.yaml -f shop.yaml --dry-run    preview changes and restarts
   quorate config put passwords -f .env --secret
-  quorate config rollback shop.yaml --wait";
+  quorate config rollback shop.yaml --wait
+  quorate config set-var shop API_KEY --wait             set a variable to the value on standard input";
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
@@ -95,11 +97,20 @@ pub enum ConfigCommand {
         /// List the versions of this configuration
         name: Option<String>,
     },
+    /// List the names of a Compose project's variables
+    Vars {
+        /// Name of the Compose project
+        project: String,
+    },
+    /// Set a variable of a Compose project to the value on standard input, and release the running code with it
+    SetVar(VariableArgs),
+    /// Remove a variable of a Compose project, and release the running code without it
+    UnsetVar(VariableArgs),
 }
 
 impl ConfigCommand {
     pub(super) fn has_plan(&self) -> bool {
-        matches!(self, Self::Put { .. } | Self::Rollback { .. })
+        matches!(self, Self::Put { .. } | Self::Rollback { .. } | Self::SetVar(_) | Self::UnsetVar(_))
     }
 }
 
@@ -257,6 +268,13 @@ pub(super) async fn run_config_command(
             return report_write(client, &format!("deleted {name}"), answer, None).await;
         }
         ConfigCommand::List { name } => return list_configs(client, name).await,
+        ConfigCommand::Vars { project } => return list_variables(client, &project).await,
+        ConfigCommand::SetVar(args) => {
+            return Box::pin(change_variable(client, args, true, is_dry_run)).await;
+        }
+        ConfigCommand::UnsetVar(args) => {
+            return Box::pin(change_variable(client, args, false, is_dry_run)).await;
+        }
     };
     let services: Vec<String> = answer.services.iter().map(|service| service.name.clone()).collect();
     wait.wait &= !services.is_empty();

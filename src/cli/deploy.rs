@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_cockpit::change_words::{change_lines, word_changes};
-use quorate_cockpit::command_line::{find_data_dir, with_cockpit};
+use quorate_cockpit::command_line::{HandedInput, ProjectEdit, find_data_dir, with_cockpit};
 use quorate_model::spec::ServiceSpec;
 use quorate_model::units::Millis;
 use quorate_proto::error::ApiError;
@@ -72,7 +72,7 @@ pub struct PlanArgs {
     pub(super) file: FileArgs,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(super) struct FileArgs {
     /// Service files in YAML or JSON, a folder of them, or a Compose file, crontab or unit; `-` reads stdin, which may be a tar archive
     #[arg(value_name = "FILE", required_unless_present = "file")]
@@ -150,7 +150,33 @@ impl FileArgs {
 
 pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) -> Result<(), ApiError> {
     let DeployArgs { file: args, wait } = args;
-    let mut given = args.read_files(client).await?;
+    let given = args.read_files(client).await?;
+    deploy_given(client, given, args, wait).await
+}
+
+/// Deploys or plans the files of a release after an edit.
+pub(super) async fn release_edit(
+    client: &mut ApiClient,
+    edit: ProjectEdit,
+    wait: WaitArgs,
+    is_dry_run: bool,
+) -> Result<(), ApiError> {
+    client.data_dir = find_data_dir().or(client.data_dir.take());
+    let args = FileArgs::default();
+    let given = args.choices.take_input(HandedInput::Edit(Box::new(edit)))?;
+    if is_dry_run {
+        plan_given(client, given, args).await
+    } else {
+        deploy_given(client, given, args, wait).await
+    }
+}
+
+async fn deploy_given(
+    client: &mut ApiClient,
+    mut given: GivenFiles,
+    args: FileArgs,
+    wait: WaitArgs,
+) -> Result<(), ApiError> {
     let described = match &mut given {
         GivenFiles::Own(text) => guess_services(text),
         GivenFiles::Foreign(files) => files.guess_services(),
@@ -177,6 +203,10 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
     {
         let (checked, _) = check_import(client, files, &args, IntakeMode::Copy, WantedNotes::None).await?;
         checked.build_images(files, args.build_flags()).await?;
+    }
+    // An edit of files that another deploy has replaced would undo that deploy.
+    if let GivenFiles::Foreign(files) = &given {
+        known_release = files.find_edited_release().or(known_release);
     }
     let known_gaps = KnownBackupGaps::fetch(client, &described).await;
     let SubmittedDeploy { mut answer, names, project, leftovers } =
@@ -455,7 +485,12 @@ async fn request_plan(
 }
 
 pub(super) async fn plan_deploy(client: &mut ApiClient, args: FileArgs) -> Result<(), ApiError> {
-    let (mut plan, has_changes, leftovers) = match args.read_files(client).await? {
+    let given = args.read_files(client).await?;
+    plan_given(client, given, args).await
+}
+
+async fn plan_given(client: &mut ApiClient, given: GivenFiles, args: FileArgs) -> Result<(), ApiError> {
+    let (mut plan, has_changes, leftovers) = match given {
         GivenFiles::Own(text) => {
             let guessed = guess_services(&text);
             check_templates(&guessed)?;

@@ -65,6 +65,7 @@ mod stop_start;
 mod switchover;
 pub mod table;
 mod terminal;
+mod variables;
 pub mod version;
 mod wait;
 mod wait_stages;

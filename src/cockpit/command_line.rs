@@ -79,6 +79,10 @@ pub struct ProjectEdit {
     pub edited: ProjectSource,
     /// If the project's stored variables were edited: the version to replace, and the new text.
     pub stored_variables: Option<(u64, String)>,
+    /// The edit is refused if the project has a later release than this. The cockpit binds its edits to a revision instead.
+    pub newest_release: Option<u64>,
+    /// The commit of the released code, if the edit changes only a variable.
+    pub commit: Option<String>,
 }
 
 impl CockpitCall {

@@ -4,24 +4,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use quorate_model::ids::{GroupName, ServiceName};
 use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::service_service_client::ServiceServiceClient;
-use quorate_proto::{ConfigValue, GetConfigRequest, ListReleasesRequest};
+use quorate_proto::{ConfigValue, GetConfigRequest, ListReleasesRequest, ListReleasesResponse};
 use quorate_tui::{
     DeployInput, DeployNews, DeployOrder, DeployPreview, DeployReceipt, DeployRequest, Feed, Msg,
     ReleasedFile,
 };
-use quorate_view::SOURCE_PREFIX;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::command_line::{CockpitCall, HandedInput, ProjectEdit, run_call};
+use crate::node_channel::NodeChannel;
 use crate::plan_preview::deploy_to_preview;
 use crate::programs::within_timeout;
-use crate::project_source::ProjectSource;
+use crate::released_source::{ReleasedSource, SourceStore, fetch_released_source};
 use crate::view_stream::AttachedNode;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -83,60 +83,47 @@ fn list_names(folder: &Path) -> Vec<String> {
     names
 }
 
-/// Version 0 is the newest.
-async fn fetch_secret(
-    attached: &AttachedNode,
-    config: String,
-    version: u64,
-) -> anyhow::Result<Option<ConfigValue>> {
-    let channel = attached.wait_for_channel().await.context("no node answers")?;
-    let request = GetConfigRequest { config, version, project_variables: true };
-    match ConfigServiceClient::new(channel).get_config(request).await {
-        Ok(answer) => Ok(Some(answer.into_inner())),
-        Err(status) => match ApiError::from_status(&status) {
-            error if error.code == ErrorCode::NotFound => Ok(None),
-            error => bail!("{}", error.message),
-        },
+impl SourceStore for &AttachedNode {
+    async fn fetch_secret(&mut self, config: String, version: u64) -> Result<Option<ConfigValue>, ApiError> {
+        let request = GetConfigRequest { config, version, project_variables: true };
+        match ConfigServiceClient::new(connect(self).await?).get_config(request).await {
+            Ok(answer) => Ok(Some(answer.into_inner())),
+            Err(status) => match ApiError::from_status(&status) {
+                error if error.code == ErrorCode::NotFound => Ok(None),
+                error => Err(error),
+            },
+        }
     }
+
+    async fn fetch_releases(&mut self, project: &GroupName) -> Result<ListReleasesResponse, ApiError> {
+        let project = ServiceName::of_stack(project.as_str())?.to_string();
+        let request = ListReleasesRequest { project, brief: true, ..Default::default() };
+        let answer = ServiceServiceClient::new(connect(self).await?).list_releases(request).await;
+        Ok(answer.map_err(|status| ApiError::from_status(&status))?.into_inner())
+    }
+}
+
+async fn connect(attached: &AttachedNode) -> Result<NodeChannel, ApiError> {
+    attached.wait_for_channel().await.ok_or_else(|| ApiError::failed("no node answers", ""))
+}
+
+async fn fetch_variables(
+    mut attached: &AttachedNode,
+    project: &GroupName,
+) -> anyhow::Result<Option<ConfigValue>> {
+    attached.fetch_secret(format!("{project}.env"), 0).await.map_err(|error| anyhow!(error.message))
 }
 
 async fn fetch_source(
-    attached: &AttachedNode,
+    mut attached: &AttachedNode,
     project: &GroupName,
-    version: u64,
-) -> anyhow::Result<(u64, ProjectSource)> {
-    let stored = fetch_secret(attached, format!("{SOURCE_PREFIX}{project}"), version).await?;
-    let stored = stored.with_context(|| describe_missing_source(project))?;
-    Ok((stored.version, serde_json::from_slice(&stored.value).context("the stored files cannot be read")?))
-}
-
-fn describe_missing_source(project: &GroupName) -> String {
-    format!("this release of {project} has no stored Compose file; an admin's next deploy stores it")
+    version: Option<u64>,
+) -> anyhow::Result<ReleasedSource> {
+    fetch_released_source(&mut attached, project, version).await.map_err(|error| anyhow!(error.message))
 }
 
 async fn open_release(attached: &AttachedNode, project: &GroupName) -> anyhow::Result<Vec<ReleasedFile>> {
-    let (mut version, mut source) = fetch_source(attached, project, 0).await?;
-    let channel = attached.wait_for_channel().await.context("no node answers")?;
-    let owner = ServiceName::of_stack(project.as_str()).ok().context("the project's name is too long")?;
-    let request = ListReleasesRequest { project: owner.to_string(), brief: true, ..Default::default() };
-    let list = match ServiceServiceClient::new(channel).list_releases(request).await {
-        Ok(answer) => answer.into_inner(),
-        Err(status) => bail!("{}", ApiError::from_status(&status).message),
-    };
-    let release = list.candidate.as_ref().map_or(list.current, |candidate| candidate.number);
-    // A rollback runs the files of the release that it restores.
-    let mut equals = vec![release];
-    for item in &list.items {
-        if equals.contains(&item.number) {
-            equals.extend(item.restores);
-        }
-    }
-    while !equals.contains(&source.release) {
-        // Below this release, the versions are older or belong to a deleted project of the same name.
-        let may_follow = equals.iter().any(|number| *number < source.release);
-        ensure!(version > 1 && may_follow, describe_missing_source(project));
-        (version, source) = fetch_source(attached, project, version - 1).await?;
-    }
+    let ReleasedSource { release, version, source } = fetch_source(attached, project, None).await?;
     let included = source.texts.keys().filter(|path| path.ends_with(".yaml") || path.ends_with(".yml"));
     let paths = Vec::from_iter(source.compose_files.iter().chain(included).chain(&source.variable_files));
     let mut files: Vec<ReleasedFile> = Vec::new();
@@ -157,7 +144,7 @@ async fn open_release(attached: &AttachedNode, project: &GroupName) -> anyhow::R
         };
         // The edit will replace the stored variables, which may be newer than the release.
         if source.stored.contains(path)
-            && let Some(stored) = fetch_secret(attached, format!("{project}.env"), 0).await?
+            && let Some(stored) = fetch_variables(attached, project).await?
         {
             file.text = String::from_utf8(stored.value.to_vec()).context("the variables are not UTF-8")?;
             file.stored_version = Some(stored.version);
@@ -185,11 +172,12 @@ async fn prepare_call(
         }
         DeployInput::Edit(file) => {
             words.push("-".to_owned());
-            let (_, released) =
-                within_timeout(fetch_source(attached, &file.project, file.source_version)).await??;
+            let released = within_timeout(fetch_source(attached, &file.project, Some(file.source_version)))
+                .await??
+                .source;
             if let Some(version) = file.stored_version {
                 let name = format!("{}.env", file.project);
-                let newest = within_timeout(fetch_secret(attached, name.clone(), 0)).await??;
+                let newest = within_timeout(fetch_variables(attached, &file.project)).await??;
                 ensure!(
                     newest.is_some_and(|stored| stored.version == version),
                     "{name} was changed after this edit began; `quorate configs {name}` shows by whom. Open the variables again"
@@ -198,8 +186,13 @@ async fn prepare_call(
             call.deploy.changes.extend(released.describe_changed_variables(&file.path, &file.text));
             let edited = released.with_edit(&file.path, &file.text);
             let stored_variables = file.stored_version.map(|version| (version, file.text));
-            call.deploy.input =
-                Some(HandedInput::Edit(Box::new(ProjectEdit { released, edited, stored_variables })));
+            call.deploy.input = Some(HandedInput::Edit(Box::new(ProjectEdit {
+                released,
+                edited,
+                stored_variables,
+                newest_release: None,
+                commit: None,
+            })));
         }
     }
     Ok((words, call))

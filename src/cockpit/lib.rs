@@ -25,6 +25,7 @@ mod places;
 mod plan_preview;
 mod programs;
 pub mod project_source;
+pub mod released_source;
 mod releases;
 pub mod replay;
 mod requests;

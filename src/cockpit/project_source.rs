@@ -39,6 +39,8 @@ pub struct ProjectSource {
     pub listings: BTreeMap<String, Result<Vec<String>, String>>,
     /// The paths for which the project's stored variables stood in.
     pub stored: BTreeSet<String>,
+    /// The variables whose values are part of the services, such as the tag of an image. A rollback restores these.
+    pub shown_variables: BTreeSet<String>,
     /// For each configuration, the version that was made from these files; 0 until it is stored.
     pub config_versions: BTreeMap<String, u64>,
     /// Set if the files came from a restricted deploy: the repositories of images that its key may use.

@@ -68,6 +68,7 @@ mod plugins;
 mod primaries;
 mod private_registry;
 mod programs;
+mod project_secrets;
 mod proxies;
 mod puts;
 mod python_sdk;

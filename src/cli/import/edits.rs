@@ -11,7 +11,7 @@ use quorate_import::{
 };
 use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_model::level::FeatureLevel;
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{OnChange, ServiceSpec};
 use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ConfigName, ConfigVersion, PutConfigRequest, WriteOptions};
@@ -111,6 +111,11 @@ impl ForeignFiles {
         view.list_specs().filter(|spec| is_member(spec, project)).find_map(find_pinned_node)
     }
 
+    /// The newest release at the time when an edit of the command line began.
+    pub(crate) fn find_edited_release(&self) -> Option<u64> {
+        self.edit.as_ref()?.newest_release
+    }
+
     /// Takes the builds, files and folders that an edit leaves alone out of the deploy.
     pub(super) fn keep_unedited(&self, imported: &mut Imported) -> Result<UneditedParts, ApiError> {
         let Some(ProjectEdit { released, edited, .. }) = self.edit.as_deref() else {
@@ -136,12 +141,21 @@ impl ForeignFiles {
         imported.skipped_builds.clear();
         imported.missing_folders.retain(|path| !before.missing_folders.contains(path));
         let members = options.deployed.iter().filter(|spec| is_member(spec, &released.project));
-        let deployed = Vec::from_iter(members.flat_map(|spec| spec.assets.stored_configs()));
+        let deployed = Vec::from_iter(members.clone().flat_map(|spec| spec.assets.stored_configs()));
+        // After a rollback, no single version has all the variables of a service, so they are stored again.
+        let restored = members.filter(|spec| {
+            spec.assets
+                .stored_configs()
+                .any(|used| used.path.is_none() && used.on_change == OnChange::Nothing)
+        });
+        let layered = Vec::from_iter(restored.flat_map(|spec| spec.assets.stored_configs()));
         let mut kept = Vec::new();
         for config in std::mem::take(&mut imported.configs) {
             let versions =
                 deployed.iter().filter(|used| used.name.as_str() == config.name).map(|used| used.version);
-            match versions.max().filter(|_| before.configs.contains(&config)) {
+            let is_layered =
+                layered.iter().any(|used| used.path.is_none() && used.name.as_str() == config.name);
+            match versions.max().filter(|_| before.configs.contains(&config) && !is_layered) {
                 Some(version) => kept.push(format!("{}@{version}", config.name)),
                 None if released.has_placeholder(&config.path) => {
                     let message = format!("the edit needs the content of {}", shorten_path(&config.path));
@@ -291,8 +305,13 @@ mod tests {
         let released = ProjectSource { project: "shop".to_owned(), ..*first.source.unwrap() };
         let edited = released.with_edit(folder.path().join(name).to_str().unwrap(), text);
         drop(folder);
-        let mut second =
-            args.take_edit(Box::new(ProjectEdit { released, edited, stored_variables: None }))?;
+        let mut second = args.take_edit(Box::new(ProjectEdit {
+            released,
+            edited,
+            stored_variables: None,
+            newest_release: None,
+            commit: None,
+        }))?;
         second.options.deployed = deployed.services;
         let mut imported = second.translate("n1".to_owned())?.0;
         let kept = second.keep_unedited(&mut imported)?;
@@ -359,7 +378,13 @@ mod tests {
         let released = ProjectSource { project: "shop".to_owned(), ..*first.source.unwrap() };
         let edit = |text: &str| {
             let edited = released.with_edit(variables.to_str().unwrap(), text);
-            let edit = ProjectEdit { released: released.clone(), edited, stored_variables: None };
+            let edit = ProjectEdit {
+                released: released.clone(),
+                edited,
+                stored_variables: None,
+                newest_release: None,
+                commit: None,
+            };
             let mut files = args.take_edit(Box::new(edit)).unwrap();
             files.options.deployed.clone_from(&deployed);
             let project = files.find_author_key().unwrap().project;

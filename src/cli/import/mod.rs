@@ -313,8 +313,10 @@ impl ForeignFiles {
         if let Some(archive) = &self.archive {
             return archive.tree.commit.clone();
         }
-        let (folder, _) =
-            self.files.first().filter(|_| self.is_compose() && self.edit.is_none())?.path.rsplit_once('/')?;
+        if let Some(edit) = &self.edit {
+            return edit.commit.clone();
+        }
+        let (folder, _) = self.files.first().filter(|_| self.is_compose())?.path.rsplit_once('/')?;
         let arguments = ["-C", folder, "rev-parse", "--short=12", "HEAD"];
         let output = std::process::Command::new("git").args(arguments).output().ok()?;
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
@@ -365,7 +367,7 @@ fn refusal_error(refusals: &[Remark]) -> ApiError {
 }
 
 /// Shows a path as seen from the current folder, or from the top of its archive.
-fn shorten_path(path: &str) -> String {
+pub(crate) fn shorten_path(path: &str) -> String {
     if let Some(below) = path.strip_prefix(&format!("{ARCHIVE_ROOT}/")) {
         return below.to_owned();
     }

@@ -53,6 +53,7 @@ impl<'a> SourceHost<'a> {
             source.set_text(&file.path, file.text.clone());
         }
         source.variable_files = list_variable_files(&source, options, imported);
+        source.shown_variables.clone_from(&imported.shown_variables);
         // An edit builds nothing, so the secrets of builds need not enter the cluster.
         let secrets = Vec::from_iter(imported.builds.iter().flat_map(|build| build.recipe.secrets.values()));
         for (path, read) in &mut source.texts {

@@ -56,6 +56,14 @@ pub(crate) const FORMS: &[CommandForm] = &[
         Impact::Final,
         "delete a configuration with all its versions",
     ),
+    form("config vars", "PROJECT", Act::Look, Impact::Read, "list the names of a project's variables"),
+    form(
+        "config unset-var",
+        "PROJECT NAME",
+        Act::ChangeServices,
+        Impact::Planned,
+        "remove a variable of a project",
+    ),
     form("unpublish", "NAME@VERSION", Act::ChangeServices, Impact::Final, "delete an artifact"),
     form(
         "hold",
