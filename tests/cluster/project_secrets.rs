@@ -122,7 +122,7 @@ impl MarkedProject {
         let endpoint = format!("127.0.0.1:{}", self.cluster.members[0].grpc);
         for role in ["viewer", "operator"] {
             let call = format!("q --endpoint {endpoint} --secret-file {role}.token");
-            assert!(self.run(&format!("{call} versions marked --show"), 0).contains("${WEB_MAP}"));
+            assert!(self.run(&format!("{call} versions marked --show"), 0).contains("${WEB_WORD}"));
             for line in READINGS {
                 self.search(&format!("{call} {line}"));
             }

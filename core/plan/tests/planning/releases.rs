@@ -379,7 +379,7 @@ fn list_configs(world: &World) -> Vec<String> {
 
 #[test]
 fn a_rollback_keeps_todays_secrets_unless_it_is_asked_for_the_earlier_ones() {
-    let mut world = with_release("web:1");
+    let mut world = with_release("db:1 web:1");
     for (image, content) in [(2, 1), (3, 2), (3, 3)] {
         ["shop-env", "shop-key"].iter().for_each(|name| put_secret(&mut world, name, content));
         release_with(&mut world, image, "", "{name: shop-env, as: env}, shop-key");
