@@ -51,6 +51,7 @@ extra  reboot          -            tests/long.sh reboot 3
 extra  names           -            tests/long.sh name-cost
 extra  paced-mariadb   -            tests/long.sh paced-mariadb
 extra  release         -            tests/long.sh site laptop speed
+extra  front-speed     -            tests/long.sh site front speed
 extra  idle-host       -            tests/long.sh site front idle
 extra  kv-plain        -            quorate bench kv --time 1s --rounds 5 --peer plain --mix put
 extra  kv-tls          -            quorate bench kv --time 1s --rounds 5 --peer plain --mix put --tls-clients
