@@ -3,7 +3,7 @@
 //! State cannot decrypt a secret. So a file of variables is not merged but listed twice: the earlier version supplies
 //! the variables that were removed since, and today's version overrides all others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_formats::spec::RunDigest;
@@ -12,7 +12,7 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{ConfigUse, OnChange, ServiceSpec};
 use quorate_model::units::WallMs;
 
-use crate::{Rejection, State};
+use crate::{Rejection, Release, State};
 
 /// Which secrets a rollback runs with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,11 +77,33 @@ impl State {
         self.configs.versions_of(name).any(|(_, it)| it.content.sealed_by.is_some())
     }
 
+    /// A mounted folder is always encrypted, but it holds the code and the pages that a rollback is meant to bring back.
+    pub fn is_kept_by_rollback(&self, config: &ConfigUse) -> bool {
+        config.is_stored() && !config.is_folder && self.is_secret_config(&config.name)
+    }
+
+    /// True if `later` runs with an older version of a secret than `earlier` did.
+    pub fn reverts_secrets(&self, earlier: &Release, later: &Release) -> bool {
+        let list_versions = |release: &Release| {
+            let mut versions = BTreeMap::new();
+            let used = release.members.values().flat_map(|member| &member.spec.assets.configs);
+            for config in used.filter(|config| self.is_kept_by_rollback(config)) {
+                let newest = versions.entry(config.name.clone()).or_insert(config.version);
+                *newest = config.version.max(*newest);
+            }
+            versions
+        };
+        let before = list_versions(earlier);
+        list_versions(later)
+            .iter()
+            .any(|(name, version)| before.get(name).is_some_and(|known| version < known))
+    }
+
     /// The configurations of a spec without the versions of its secrets, and without what a rollback has added.
     fn list_wanted_configs(&self, spec: &ServiceSpec) -> Vec<ConfigUse> {
         let mut wanted = Vec::new();
         for config in &spec.assets.configs {
-            if !config.is_stored() || !self.is_secret_config(&config.name) {
+            if !self.is_kept_by_rollback(config) {
                 wanted.push(config.clone());
             } else if config.path.is_some() || config.on_change != OnChange::Nothing {
                 wanted.push(ConfigUse { version: 0, ..config.clone() });
@@ -120,7 +142,7 @@ impl ProjectSecrets<'_> {
             && configs[at + 1..].iter().any(|other| other.path.is_none() && is_same_use(other));
         let today = self
             .find_todays_version(&config.name)
-            .filter(|_| config.is_stored() && !is_overridden && self.state.is_secret_config(&config.name));
+            .filter(|_| !is_overridden && self.state.is_kept_by_rollback(config));
         let Some(version) = today else { return vec![config.clone()] };
         let renewed = ConfigUse { version, ..config.clone() };
         let is_deployed = self.deployed.iter().any(|used| used.name == config.name);

@@ -59,7 +59,7 @@ impl SecretReader<'_> {
     /// The secret variables of a service by their names. A file counts as one value, and so does what cannot be read.
     async fn read(&self, spec: &ServiceSpec) -> BTreeMap<String, Vec<u8>> {
         let mut secrets = BTreeMap::new();
-        for config in spec.assets.stored_configs().filter(|it| self.state.is_secret_config(&it.name)) {
+        for config in spec.assets.stored_configs().filter(|it| self.state.is_kept_by_rollback(it)) {
             let variables = if config.path.is_none() { self.read_variables(config).await } else { None };
             if let Some(variables) = variables {
                 secrets.extend(variables.into_iter().map(|(name, value)| (name, value.into_bytes())));

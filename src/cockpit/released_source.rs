@@ -102,7 +102,8 @@ pub async fn fetch_released_source(
         }
         (version, source) = fetch_source(store, project, version - 1).await?;
     }
-    if let Some(today) = today {
+    let is_reverted = list.items.iter().any(|item| item.reverts_secrets && equals.contains(&item.number));
+    if let Some(today) = today.filter(|_| !is_reverted) {
         keep_todays_values(&mut source, &today)
             .map_err(|why| ApiError::failed(format!("in the variables of {project}, {why}"), ""))?;
     }

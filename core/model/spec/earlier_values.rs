@@ -22,21 +22,27 @@ fn refer_in_map(earlier: &mut Variables, later: &Variables) {
     }
 }
 
+/// Words that fit the same references take them in their order. If their numbers differ, nobody can tell which is which.
 fn refer_in_command(earlier: &[String], later: &[String]) -> Vec<String> {
     let find_previous = |words: &[String], at: usize| words.get(at.checked_sub(1)?).cloned();
-    let refer = |(at, word): (usize, &String)| {
-        let is_same_place = |&(other, referring): &(usize, &String)| {
-            // A word that begins with its reference fits everything, so the option before it has to agree.
-            could_come_from(word, referring)
-                && (!referring.starts_with("${") || find_previous(earlier, at) == find_previous(later, other))
-        };
-        later
-            .iter()
-            .enumerate()
-            .find(is_same_place)
-            .map_or_else(|| escape_references(word), |it| it.1.clone())
+    let is_literal = Vec::from_iter(earlier.iter().map(|word| later.contains(&escape_references(word))));
+    let fits = |at: usize, other: usize| {
+        // A word that begins with its reference fits everything, so the option before it has to agree.
+        !is_literal[at]
+            && could_come_from(&earlier[at], &later[other])
+            && (!later[other].starts_with("${") || find_previous(earlier, at) == find_previous(later, other))
     };
-    earlier.iter().enumerate().map(refer).collect()
+    let find_reference = |at: usize| {
+        let references = Vec::from_iter((0..later.len()).filter(|other| fits(at, *other)));
+        let first = *references.first()?;
+        let rivals = Vec::from_iter((0..earlier.len()).filter(|rival| fits(*rival, first)));
+        let rank =
+            rivals.iter().position(|rival| *rival == at).filter(|_| rivals.len() == references.len())?;
+        Some(later[references[rank]].clone())
+    };
+    (0..earlier.len())
+        .map(|at| find_reference(at).unwrap_or_else(|| escape_references(&earlier[at])))
+        .collect()
 }
 
 impl ServiceSpec {
@@ -73,6 +79,17 @@ impl ServiceSpec {
 #[cfg(test)]
 mod tests {
     use super::super::tests::one;
+
+    #[test]
+    fn alike_words_keep_their_own_references_and_a_literal_word_stays() {
+        let words = |line: &str| Vec::from_iter(line.split(' ').map(str::to_owned));
+        let later = "-c ${A} -c ${B} --to=${C} --to=${D} -port -p${E}";
+        assert_eq!(
+            super::refer_in_command(&words("-c a -c b --to=c --to=d -port -pe"), &words(later)),
+            words(later)
+        );
+        assert_eq!(super::refer_in_command(&words("--to=d"), &words(later)), ["--to=d"]);
+    }
 
     #[test]
     fn an_earlier_version_loses_only_the_texts_that_a_reference_explains() {

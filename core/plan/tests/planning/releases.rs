@@ -394,6 +394,21 @@ fn a_rollback_keeps_todays_secrets_unless_it_is_asked_for_the_earlier_ones() {
         Command::RollBackWithValues { service: "shop".parse().unwrap(), to: Some(Version(3)) },
     );
     assert_eq!(list_configs(&world), ["shop-env@2", "shop-key@2"]);
+    let releases =
+        Vec::from_iter(world.state.releases_of(&"shop".parse().unwrap()).map(|(_, release)| release.clone()));
+    let reverts = |newer: usize| world.state.reverts_secrets(&releases[newer + 1], &releases[newer]);
+    assert_eq!([reverts(0), reverts(1)], [true, false]);
+}
+
+#[test]
+fn a_rollback_brings_a_mounted_folder_back_although_it_is_encrypted() {
+    let mut world = with_release("db:1 web:1");
+    for content in [1, 2] {
+        put_secret(&mut world, "shop-site", content);
+        release_with(&mut world, 2, "", "{name: shop-site, as: folder, path: /site}");
+    }
+    carry_out(&mut world, rollback(None));
+    assert_eq!(list_configs(&world), ["shop-site@1"]);
 }
 
 #[test]
