@@ -12,24 +12,24 @@ pub(crate) struct OpenRequests {
     pub(crate) closing: CancellationToken,
     newest: Mutex<RequestBatch>,
     /// While the front is about to be replaced: the requests from before it learnt that.
-    before_notice: Mutex<Option<RequestBatch>>,
+    before_notice: Mutex<Option<Arc<RequestBatch>>>,
     arrivals: AtomicU64,
 }
 
 impl OpenRequests {
-    pub(crate) fn add(&self) -> OpenRequest {
+    pub(crate) fn add(&self) -> RequestInProgress {
         self.arrivals.fetch_add(1, Ordering::Relaxed);
-        OpenRequest(Arc::clone(&*lock(&self.newest).0))
+        RequestInProgress(lock(&self.newest).0.clone())
     }
 
     pub(crate) fn set_notice(&self, has_notice: bool) {
         let mut earlier = lock(&self.before_notice);
-        *earlier =
-            has_notice.then(|| earlier.take().unwrap_or_else(|| std::mem::take(&mut lock(&self.newest))));
+        *earlier = has_notice
+            .then(|| earlier.take().unwrap_or_else(|| Arc::new(std::mem::take(&mut *lock(&self.newest)))));
     }
 
     /// Returns the requests from before the notice, or from before now if there was none.
-    pub(crate) fn find_earlier(&self) -> RequestBatch {
+    pub(crate) fn find_earlier(&self) -> Arc<RequestBatch> {
         self.set_notice(true);
         lock(&self.before_notice).clone().unwrap_or_default()
     }
@@ -50,12 +50,12 @@ impl OpenRequests {
     }
 }
 
-#[derive(Default, Clone)]
-pub(crate) struct RequestBatch(Arc<Arc<CancellationToken>>);
+#[derive(Default)]
+pub(crate) struct RequestBatch(Arc<CancellationToken>);
 
 impl RequestBatch {
     pub(crate) fn has_ended(&self) -> bool {
-        Arc::strong_count(&*self.0) == 1
+        Arc::strong_count(&self.0) == 1
     }
 
     pub(crate) fn cut_short(&self) {
@@ -64,9 +64,9 @@ impl RequestBatch {
 }
 
 /// A request is in progress until this is dropped.
-pub(crate) struct OpenRequest(Arc<CancellationToken>);
+pub(crate) struct RequestInProgress(Arc<CancellationToken>);
 
-impl OpenRequest {
+impl RequestInProgress {
     pub(crate) fn cut_short(&self) -> &CancellationToken {
         &self.0
     }

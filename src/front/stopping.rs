@@ -49,7 +49,7 @@ pub(crate) async fn stop_serving(
             match HeldPort::open(port, None, PortTakers::Later) {
                 Ok(port) => held.push(port),
                 Err(error) => {
-                    log(&format!("port {port} cannot be held, so the stop may reset connections: {error}"))
+                    log(&format!("port {port} cannot be held, so the stop may reset connections: {error}"));
                 }
             }
         }

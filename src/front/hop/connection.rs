@@ -37,13 +37,13 @@ pub(crate) enum HopProtocol {
     Grpc,
 }
 
-enum RequestSender {
+enum InstanceSender {
     Http(http1::SendRequest<Upload>),
     Grpc(http2::SendRequest<Upload>),
 }
 
 pub(super) struct InstanceConnection {
-    sender: RequestSender,
+    sender: InstanceSender,
     sent_bytes: Arc<AtomicUsize>,
     _task: AbortOnDropHandle<()>,
 }
@@ -78,13 +78,13 @@ impl InstanceConnection {
                     .ignore_invalid_headers_in_responses(true);
                 builder.allow_obsolete_multiline_headers_in_responses(true);
                 let (sender, connection) = builder.handshake(io).await?;
-                (RequestSender::Http(sender), tokio::spawn(async { drop(connection.with_upgrades().await) }))
+                (InstanceSender::Http(sender), tokio::spawn(async { drop(connection.with_upgrades().await) }))
             }
             HopProtocol::Grpc => {
                 let mut builder = http2::Builder::new(TokioExecutor::new());
                 builder.max_header_list_size(BUFFER_BYTES as u32);
                 let (sender, connection) = builder.handshake(io).await?;
-                (RequestSender::Grpc(sender), tokio::spawn(async { drop(connection.await) }))
+                (InstanceSender::Grpc(sender), tokio::spawn(async { drop(connection.await) }))
             }
         };
         Ok(Self { sender, sent_bytes, _task: AbortOnDropHandle::new(task) })
@@ -97,23 +97,23 @@ impl InstanceConnection {
     ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
         self.sent_bytes.store(0, Ordering::Relaxed);
         match &mut self.sender {
-            RequestSender::Http(sender) => sender.try_send_request(request).await,
-            RequestSender::Grpc(sender) => sender.try_send_request(request).await,
+            InstanceSender::Http(sender) => sender.try_send_request(request).await,
+            InstanceSender::Grpc(sender) => sender.try_send_request(request).await,
         }
     }
 
     pub(super) fn is_ready(&self) -> bool {
         match &self.sender {
-            RequestSender::Http(sender) => sender.is_ready(),
-            RequestSender::Grpc(sender) => sender.is_ready(),
+            InstanceSender::Http(sender) => sender.is_ready(),
+            InstanceSender::Grpc(sender) => sender.is_ready(),
         }
     }
 
     /// Returns false if the connection has closed.
     pub(super) async fn await_ready(&mut self) -> bool {
         match &mut self.sender {
-            RequestSender::Http(sender) => sender.ready().await.is_ok(),
-            RequestSender::Grpc(sender) => sender.ready().await.is_ok(),
+            InstanceSender::Http(sender) => sender.ready().await.is_ok(),
+            InstanceSender::Grpc(sender) => sender.ready().await.is_ok(),
         }
     }
 }

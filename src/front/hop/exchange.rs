@@ -79,7 +79,7 @@ pub(super) async fn answer(link: Arc<CaddyLink>, mut request: Request<Incoming>)
 }
 
 /// What the routes say of a request's service at one moment.
-struct Admission {
+struct ServiceAdmission {
     pool: Arc<ServicePool>,
     holds: bool,
     timeout: Duration,
@@ -92,7 +92,7 @@ struct InstanceAnswer {
     instance: InstanceUse,
     connection: InstanceConnection,
     silence: InstanceSilence,
-    admission: Admission,
+    admission: ServiceAdmission,
 }
 
 struct Exchange<'a> {
@@ -163,7 +163,7 @@ impl Exchange<'_> {
         }
     }
 
-    fn admit(&mut self) -> Result<Admission, FrontAnswer> {
+    fn admit(&mut self) -> Result<ServiceAdmission, FrontAnswer> {
         let front = &self.link.front;
         let routing = front.routing.borrow();
         let (name, destination) = routing.find_destination(self.target);
@@ -181,7 +181,7 @@ impl Exchange<'_> {
             return Err(FrontAnswer::Maintenance);
         }
         let pool = name.and_then(|name| front.pools.find(name, self.link.protocol));
-        Ok(Admission {
+        Ok(ServiceAdmission {
             pool: pool.ok_or(FrontAnswer::UnknownName)?,
             holds: service.holds,
             is_half_duplex: routing.is_half_duplex && self.link.protocol == HopProtocol::Http,
@@ -193,7 +193,7 @@ impl Exchange<'_> {
     /// The routes can change while a request waits, so it is admitted again after each wait.
     async fn await_connection(
         &mut self,
-    ) -> Result<(Admission, InstanceUse, InstanceConnection), FrontAnswer> {
+    ) -> Result<(ServiceAdmission, InstanceUse, InstanceConnection), FrontAnswer> {
         let began = Instant::now();
         let mut admission = self.admit()?;
         let mut place = admission.pool.join_line(self.number);

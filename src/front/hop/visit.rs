@@ -16,7 +16,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::access_log::AccessEntry;
 use crate::counting::{AnswerSource, RequestOutcome};
-use crate::open_requests::OpenRequest;
+use crate::open_requests::RequestInProgress;
 use crate::shared::SharedFront;
 
 /// How the nodes' own probes name themselves.
@@ -39,7 +39,7 @@ pub(super) struct Visit {
     bytes: u64,
     is_broken: bool,
     /// `None` for a stream, for whose end a stopping front does not wait.
-    open: Option<OpenRequest>,
+    open: Option<RequestInProgress>,
     cut_short: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
@@ -93,7 +93,7 @@ impl Visit {
     /// Ready once a stopping front no longer waits for this request.
     pub(super) fn poll_cut_short(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Self { front, open, cut_short, .. } = self;
-        let token = open.as_ref().map_or(&front.open_requests.closing, OpenRequest::cut_short);
+        let token = open.as_ref().map_or(&front.open_requests.closing, RequestInProgress::cut_short);
         cut_short.get_or_insert_with(|| Box::pin(token.clone().cancelled_owned())).as_mut().poll(context)
     }
 
