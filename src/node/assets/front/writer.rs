@@ -59,7 +59,14 @@ pub(crate) async fn write_first_routes(
 ) -> anyhow::Result<()> {
     let mut writer = RouteWriter::resume(context.clone(), start.clone()).await;
     let folder = writer.folder.clone();
-    spawn_blocking(move || remove_status(&folder)).await??;
+    let take_status = move || {
+        let status = read_status(&folder);
+        remove_status(&folder).map(|()| status)
+    };
+    // The front before this one has written its last counts as it ended.
+    if let Some(last) = spawn_blocking(take_status).await?? {
+        context.local_work.traffic.add_reading(last.counts);
+    }
     context.local_work.front_ports.announce_start(&start.id.slot);
     writer.process_level = FeatureLevel::NEWEST;
     writer.update_routes().await.map(drop)
