@@ -18,28 +18,34 @@ use quorate_state::{
     CandidateRelease, Operation, OperationKind, RecordTable, Release, RolloutProgress, State, slot_range,
 };
 
-use crate::change_log::list_changes;
-use crate::cluster_problems::list_cluster_problems;
 use crate::context::{ViewContext, ViewInput};
-use crate::data::DataRowTracker;
-use crate::data_list::tracker::{DataListTracker, build_cluster_repository};
-use crate::jobs::JobRowTracker;
-use crate::model::{
+use crate::data::advice as data_advice;
+use crate::data::list::tracker::{DataListTracker, build_cluster_repository};
+use crate::data::rows::DataRowTracker;
+use crate::history::change_log::list_changes;
+use crate::history::local_events;
+use crate::history::shown_events;
+use crate::model::cluster::{
     ChangeView, ClusterSummary, ClusterView, Headline, InstanceView, NodeView, OperationView, QuorumStatus,
     RecoveryView, ServiceView,
 };
-use crate::probe_findings::{ProbeFindings, gather_findings};
-use crate::problem::Problem;
-use crate::problem_log::ProblemLog;
-use crate::problems::list_problems;
-use crate::repeats::list_recurring_problems;
-use crate::sessions::session_group_view;
+use crate::network::links;
+use crate::network::probe_findings::{ProbeFindings, gather_findings};
+use crate::nodes::operations;
+use crate::nodes::quorum_status;
+use crate::nodes::rows as nodes;
+use crate::services::instances;
+use crate::services::jobs::JobRowTracker;
+use crate::services::rows as services;
+use crate::services::sessions::session_group_view;
 use crate::totals::{GrantedByNode, ServiceTotals};
-use crate::words::VerdictWord;
-use crate::{
-    countdowns, data_advice, headline, instances, links, local_events, nodes, operations, quorum_status,
-    services, shown_decisions, shown_events,
-};
+use crate::trouble::cluster_problems::list_cluster_problems;
+use crate::trouble::problem::Problem;
+use crate::trouble::problem_log::ProblemLog;
+use crate::trouble::problems::list_problems;
+use crate::trouble::repeats::list_recurring_problems;
+use crate::wording::words::VerdictWord;
+use crate::{countdowns, headline, shown_decisions};
 
 /// How many rows of steady nodes have their ages refreshed for each view, round-robin. In a larger cluster the
 /// remaining rows may show ages as of the node's last heartbeat.
@@ -68,9 +74,9 @@ struct ViewRows {
     data: OrdMap<String, Arc<super::DataView>>,
     data_tracker: DataRowTracker,
     data_list: DataListTracker,
-    relation_tracker: crate::relations::RelationRowTracker,
+    relation_tracker: crate::services::relations::RelationRowTracker,
     totals: ServiceTotals,
-    traffic: crate::traffic::TrafficTracker,
+    traffic: crate::network::traffic::TrafficTracker,
     job_tracker: JobRowTracker,
     seen_sessions: RecordTable<SessionId, SessionRecord>,
     seen_assets: [u64; 2],
@@ -345,21 +351,22 @@ impl ViewRows {
             .map(|record| services::service_view(ctx, name, record, &instances, &data, quorum_status));
         if let Some(row) = row.as_mut().filter(|row| row.spec.has_primary() || !row.spec.addresses.is_empty())
         {
-            crate::primaries::add_primary(ctx, row);
+            crate::services::primaries::add_primary(ctx, row);
             let holder = name.address_holder().ok();
             let of_holder = holder.iter().flat_map(|holder| self.by_slot.range(slot_range(holder)));
             let all: Vec<_> = instances.iter().chain(of_holder.flat_map(|(_, rows)| rows)).collect();
-            crate::addresses::add_addresses(ctx, row, &all);
+            crate::network::addresses::add_addresses(ctx, row, &all);
             self.always_built.push(name.clone());
         }
         if let Some(row) = &mut row {
             row.declared_data = self.data_list.list_declared(name);
             row.traffic = self.traffic.find_sum(name);
             // A front's verdict also depends on its issuer, and that of a route on the fronts.
-            self.always_built.extend(crate::fronts::depends_on_fronts(&row.spec).then(|| name.clone()));
+            self.always_built
+                .extend(crate::network::fronts::depends_on_fronts(&row.spec).then(|| name.clone()));
             // Whether a stopped member may start again depends on the other members of its stack.
             self.always_built.extend((row.stopped && row.spec.stack_owner().is_some()).then(|| name.clone()));
-            crate::service_problems::add_problems(ctx, row, &instances, &data);
+            crate::trouble::service_problems::add_problems(ctx, row, &instances, &data);
             self.always_built.extend((!row.problems.is_empty()).then(|| name.clone()));
         }
         self.totals.replace_service(self.services.get(name).map(AsRef::as_ref), row.as_ref());
@@ -532,7 +539,7 @@ fn complete_view(
             level: state.level,
             max_loss: Some(state.max_loss),
             has_patience: !state.patience.is_empty(),
-            releases: crate::project_releases::list_releases(state),
+            releases: crate::releases::projects::list_releases(state),
             incident: state
                 .incident
                 .clone()
@@ -569,7 +576,7 @@ fn complete_view(
     let problems = add_problems(ctx, &mut view, rows);
     view.verdict = headline::build_headline(ctx, &view, &problems, &rows.totals);
     if !input.observed.disks.is_empty() {
-        crate::disks::add_to_headline(ctx, &mut view);
+        crate::nodes::disks::add_to_headline(ctx, &mut view);
     }
     view
 }

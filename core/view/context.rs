@@ -16,9 +16,9 @@ use quorate_state::event::EventRecord;
 use quorate_state::plan_report::{Decision, EvidenceItem, Subject, WaitCause, Waiting};
 use quorate_state::{Claim, NodeRecord, OperationKind, ServiceRecord, State};
 
-use crate::model::{ClusterKind, ClusterView, InstanceView};
+use crate::model::cluster::{ClusterKind, ClusterView, InstanceView};
 use crate::totals::{GrantedByNode, GrantedTotals};
-use crate::wording::round_for_display;
+use crate::wording::phrases::round_for_display;
 
 /// Everything that one node knows at one moment.
 #[derive(Debug, Clone, Copy)]
@@ -60,9 +60,9 @@ pub(super) struct ViewContext<'a> {
     has_quorum: bool,
     blocked_by_node: BTreeMap<&'a NodeId, Vec<(&'a SlotId, &'a [EvidenceItem])>>,
     move_by_slot: BTreeMap<&'a SlotId, OperationId>,
-    pub(super) address_reports: std::cell::OnceCell<crate::address_trouble::AddressReports>,
+    pub(super) address_reports: std::cell::OnceCell<crate::network::address_trouble::AddressReports>,
     pub(super) failure_events: std::cell::OnceCell<FailureEvents>,
-    pub(super) probe_findings: crate::probe_findings::ProbeFindings,
+    pub(super) probe_findings: crate::network::probe_findings::ProbeFindings,
     /// The decisions that the view shows.
     pub(super) decisions: Vec<&'a Decision>,
     /// Advice on regaining a quorum, while the viewer's side has too few voters.

@@ -4,10 +4,12 @@
 use quorate_state::Claim;
 use quorate_state::plan_report::{Subject, WaitCause, Waiting};
 
-use super::model::{Countdown, QuorumStatus};
 use crate::context::ViewContext;
-use crate::wording::format_count;
-use crate::{fencing, isolation_stops, messages};
+use crate::model::cluster::{Countdown, QuorumStatus};
+use crate::nodes::fencing;
+use crate::nodes::isolation_stops;
+use crate::wording::messages;
+use crate::wording::phrases::format_count;
 
 /// No screen shows more countdowns than this.
 const MAX_COUNTDOWNS: usize = 200;
@@ -169,11 +171,11 @@ fn describe_wait(
                 Subject::Operation(_) => return None,
             };
             let pausing = match subject {
-                Subject::Slot(slot) => super::drains::find_pausing_node(ctx, slot),
+                Subject::Slot(slot) => crate::nodes::drains::find_pausing_node(ctx, slot),
                 Subject::Node(_) | Subject::Operation(_) => None,
             };
             if let Some(node) = pausing {
-                let end = super::drains::describe_end_of_pause(ctx, node);
+                let end = crate::nodes::drains::describe_end_of_pause(ctx, node);
                 return line("stays stopped".to_owned(), why, format!("starts when {end}"));
             }
             match runs_on {

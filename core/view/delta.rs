@@ -13,14 +13,14 @@ use quorate_state::plan_report::Decision;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::link_model::LinksView;
-use crate::model::{
+use crate::model::cluster::{
     ChangeView, ClusterSummary, ClusterView, Countdown, EventView, Headline, InstanceView, NodeView,
     OperationView, QuorumStatus, ServiceView,
 };
+use crate::model::links::LinksView;
 use crate::other_releases::{KnownDecisions, encode_for_client, read_answer};
-use crate::problem::Problem;
-use crate::problem_log::ProblemLog;
+use crate::trouble::problem::Problem;
+use crate::trouble::problem_log::ProblemLog;
 
 pub type ItemKey = (String, String);
 

@@ -10,18 +10,21 @@ use quorate_model::patience::Patience;
 use quorate_model::units::Millis;
 use quorate_state::event::Severity;
 
-use crate::cluster_problems::NO_SPARE_VOTER;
 use crate::context::{OtherSide, ViewContext};
-use crate::link_problems::describe_partition;
-use crate::model::{ClusterView, Headline, NodeState, NodeView, ServiceView};
-use crate::primary_model::PrimaryPhase;
-use crate::problem::{Problem, ProblemKind, ProblemSubject};
-use crate::rollouts::describe_failed_deploy;
-use crate::shutdown_model::ShutdownView;
+use crate::model::cluster::{ClusterView, Headline, NodeState, NodeView, ServiceView};
+use crate::model::primaries::PrimaryPhase;
+use crate::model::shutdowns::ShutdownView;
+use crate::network::link_problems::describe_partition;
+use crate::nodes::rows as nodes;
+use crate::nodes::upgrades as releases;
+use crate::nodes::without_quorum;
+use crate::nodes::work;
+use crate::releases::rollouts::describe_failed_deploy;
 use crate::totals::ServiceTotals;
-use crate::wording::{MAX_NAMED, format_count, round_to_seconds};
-use crate::words::VerdictWord;
-use crate::{nodes, releases, without_quorum, work};
+use crate::trouble::cluster_problems::NO_SPARE_VOTER;
+use crate::trouble::problem::{Problem, ProblemKind, ProblemSubject};
+use crate::wording::phrases::{MAX_NAMED, format_count, round_to_seconds};
+use crate::wording::words::VerdictWord;
 
 struct HeadlinePart {
     level: Severity,
@@ -155,7 +158,7 @@ pub(super) fn build_headline(
         let newest = taken_back.max_by_key(|(at, _)| *at);
         parts.extend(newest.map(|(_, release)| HeadlinePart::new(Severity::Notice, release.describe())));
     }
-    let reverts = crate::host_alerts::list_past_reverts(ctx, None).into_iter().take(MAX_NAMED);
+    let reverts = crate::trouble::host_alerts::list_past_reverts(ctx, None).into_iter().take(MAX_NAMED);
     parts.extend(reverts.map(|note| HeadlinePart::new(Severity::Notice, note)));
     // Problems come first, because a narrow screen cuts the sentence off.
     parts.sort_by_key(|part| part.level < Severity::Warning);

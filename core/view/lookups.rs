@@ -5,8 +5,8 @@ use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::named::Names;
 use quorate_model::spec::ServiceSpec;
 
-use crate::model::{ClusterView, RecoveryView};
-use crate::rollouts::VersionView;
+use crate::model::cluster::{ClusterView, RecoveryView};
+use crate::releases::rollouts::VersionView;
 
 impl RecoveryView {
     /// The nodes that must not be started before they are rejoined. A node before 0.13 names only the unheard ones.

@@ -16,9 +16,9 @@ use quorate_state::{ServiceRecord, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::data_backups::{DataBackupsView, build_backups};
-use crate::data_list::declared::list_declared_data;
-use crate::data_list::model::CoverStatus;
+use crate::data::backups::{DataBackupsView, build_backups};
+use crate::data::list::declared::list_declared_data;
+use crate::data::list::model::CoverStatus;
 
 /// Up to this many nodes, every disk is reported without being asked for.
 const MAX_UNASKED_NODES: usize = 32;

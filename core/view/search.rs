@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::delta::changed_rows;
-use crate::table_cells::{instance_cells, job_cells, service_cells};
+use crate::wording::table_cells::{instance_cells, job_cells, service_cells};
 use crate::{InstanceView, JobView, ServiceView};
 
 /// Separates the texts of a row in the index, so that no filter matches across two of them.

@@ -6,7 +6,7 @@ use quorate_model::units::Millis;
 use quorate_state::plan_report::{Choice, ChoiceAction, Comeback, Decision, Question};
 
 use crate::context::ViewContext;
-use crate::model::QuorumStatus;
+use crate::model::cluster::QuorumStatus;
 
 /// When and where an instance of a lost node starts if nobody acts.
 pub(super) struct ExpectedRestart<'a> {

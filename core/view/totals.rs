@@ -7,8 +7,8 @@ use quorate_model::spec::Resources;
 use quorate_state::State;
 use quorate_state::event::Severity;
 
-use crate::model::ServiceView;
-use crate::rollouts::describe_failed_deploy;
+use crate::model::cluster::ServiceView;
+use crate::releases::rollouts::describe_failed_deploy;
 
 /// The most exclusive slots that are listed for one node.
 const MAX_EXCLUSIVE: usize = 16;

@@ -6,16 +6,16 @@ use quorate_model::ids::{NodeId, OperationId, ServiceName};
 use quorate_model::named::Names;
 use quorate_state::{Act, advise};
 
-use super::model::{
+use crate::data::list::items::explain_missing_backups;
+use crate::model::cluster::{
     ClusterView, Countdown, Explanation, InstanceState, InstanceView, NextStepView, NoteView,
     OperationKindView, OperationView,
 };
-use crate::data_list::items::explain_missing_backups;
-use crate::problem::{Problem, ProblemKind, ProblemSubject};
-use crate::problems::{find_problems, find_problems_among};
-use crate::room_alerts::describe_fill;
-use crate::suspects::{list_largest_users, list_last_exits};
-use crate::wording::{MAX_NAMED, join_with_and};
+use crate::trouble::problem::{Problem, ProblemKind, ProblemSubject};
+use crate::trouble::problems::{find_problems, find_problems_among};
+use crate::trouble::room_alerts::describe_fill;
+use crate::trouble::suspects::{list_largest_users, list_last_exits};
+use crate::wording::phrases::{MAX_NAMED, join_with_and};
 
 /// The most problems that the answer about the cluster lists.
 const MAX_PROBLEMS: usize = 20;
@@ -56,7 +56,9 @@ pub fn explain_subjects(view: &ClusterView, subject: &str) -> Vec<Arc<Explanatio
         explain_kind(view, "job", subject),
         find_node_explanation(view, subject),
         explain_operation(view, subject),
-        without_volumes.and_then(|project| crate::stacks::explain_project(view, &project)).map(Arc::new),
+        without_volumes
+            .and_then(|project| crate::services::stacks::explain_project(view, &project))
+            .map(Arc::new),
     ];
     found.into_iter().flatten().collect()
 }
@@ -106,10 +108,10 @@ fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explan
     if let Some(release) =
         view.find_release_of(&service.name).filter(|it| it.is_held() || service.spec.stack.is_some())
     {
-        crate::project_releases::add_to_explanation(release, Arc::make_mut(&mut shared));
+        crate::releases::projects::add_to_explanation(release, Arc::make_mut(&mut shared));
     }
     if service.spec.stack.is_some() {
-        return Some(Arc::new(crate::stacks::explain_stack(view, service, &shared)));
+        return Some(Arc::new(crate::services::stacks::explain_stack(view, service, &shared)));
     }
     Some(shared)
 }
@@ -173,7 +175,7 @@ fn find_instance_explanation(view: &ClusterView, name: &str) -> Option<Arc<Expla
         granted.last().map(|(_, instance)| instance)
     };
     let of_data =
-        || view.data.get(name).map(|data| Arc::new(super::data_advice::explain_idle_data(view, data)));
+        || view.data.get(name).map(|data| Arc::new(crate::data::advice::explain_idle_data(view, data)));
     let explain = |instance: &Arc<InstanceView>| {
         let mut shared = add_move_waits(view, &instance.why, |slot| slot == instance.slot);
         let because = &mut Arc::make_mut(&mut shared).because;

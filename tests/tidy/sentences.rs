@@ -15,8 +15,8 @@ const EXCEPTIONS: [(&str, &str); 4] = [
     // Tokio words this error, and tonic passes on only its text.
     ("src/cli/client.rs", "deadline has elapsed"),
     // The runtimes of users' programs print these.
-    ("core/view/exit_advice.rs", "already in use"),
-    ("core/view/exit_advice.rs", "not found"),
+    ("core/view/services/exit_advice.rs", "already in use"),
+    ("core/view/services/exit_advice.rs", "not found"),
 ];
 
 /// Lists the literals of two or more words that the code searches for, also those that it formats first.

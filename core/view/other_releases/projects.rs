@@ -8,7 +8,7 @@ use quorate_model::ids::ServiceName;
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{ServiceSpec, Volume};
 
-use crate::model::{ClusterView, InstanceState};
+use crate::model::cluster::{ClusterView, InstanceState};
 
 pub(super) fn adapt_projects(view: &ClusterView, level: FeatureLevel) -> Cow<'_, ClusterView> {
     let mut shown = Cow::Borrowed(view);

@@ -90,8 +90,10 @@ fn the_way_back_from_a_failed_rollback_names_its_version() {
     s.deploy("web", "");
     s.deploy("web", "resources: {cpu: 3}");
     s.ok(Command::RollBack { service: service.clone(), to: None });
-    let [back, _] =
-        crate::ended_runs::steps_after_failed_rollout(&s.state, s.state.services.get(&service).unwrap());
+    let [back, _] = crate::services::ended_runs::steps_after_failed_rollout(
+        &s.state,
+        s.state.services.get(&service).unwrap(),
+    );
     assert!(back.condition.unwrap().contains("quorate rollback web --to 2;"));
 }
 

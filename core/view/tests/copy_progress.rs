@@ -3,7 +3,7 @@
 use quorate_model::observation::{TransferOutcome, TransferReport};
 
 use super::*;
-use crate::model::NoteView;
+use crate::model::cluster::NoteView;
 
 /// Makes n2 report `done` of 1,000 bytes for a pass. Returns the operation's byte count and its waiting reason.
 fn report_pass(

@@ -9,7 +9,7 @@ use quorate_state::command::{AssetChange, ClusterBackupStep, DataChange};
 
 use super::data::{STATEFUL, recording_cluster};
 use super::*;
-use crate::data_list::repository_problems::find_snapshot_problem;
+use crate::data::list::repository_problems::find_snapshot_problem;
 use crate::{
     BackupStanding, CoverStatus, DataRemains, OutsideNeedKind, ProblemKind, ViewBuilder, find_problems,
 };

@@ -4,8 +4,8 @@ use quorate_model::front::{FrontCounts, FrontSpec, TrafficLedger};
 
 use super::past_incidents::{fail_for, serve_web, watch};
 use super::*;
-use crate::incidents::{IncidentList, TroubleRecord, fold_incidents};
-use crate::model::{FinishedView, InstanceState, ServiceView};
+use crate::model::cluster::{FinishedView, InstanceState, ServiceView};
+use crate::trouble::incidents::{IncidentList, TroubleRecord, fold_incidents};
 use crate::{Problem, ProblemKind};
 
 fn at(second: u64) -> WallMs {

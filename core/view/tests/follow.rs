@@ -173,6 +173,6 @@ fn the_first_crash_already_has_the_advice_of_a_series() {
     s.deploy("web", "");
     s.runs("web/0", "n1", InstancePhase::Exited(exited(ExitKind::Failed, Some(3))), Health::Unchecked);
     let view = s.view(None);
-    let crash = crate::notifying::findings::describe_crash(view.instances.values().next().unwrap());
+    let crash = crate::trouble::notifying::findings::describe_crash(view.instances.values().next().unwrap());
     assert_eq!(crash.unwrap().remedy, "read its output: quorate logs web/0");
 }

@@ -84,7 +84,11 @@ fn bad_lines_are_a_problem_of_their_service_and_not_of_the_front() {
     slots.insert(slot("door/0"), report);
     let view = s.view(None);
     let problems_of = |at: &str| &view.services[&slot(at).service].problems;
-    assert!(problems_of("web/0").iter().any(|problem| problem.kind == crate::problem::ProblemKind::Route));
+    assert!(
+        problems_of("web/0")
+            .iter()
+            .any(|problem| problem.kind == crate::trouble::problem::ProblemKind::Route)
+    );
     assert!(problems_of("door/0").is_empty());
 }
 
@@ -124,5 +128,8 @@ fn maintenance_is_shown_but_is_a_problem_only_behind_a_front_process_of_0_13() {
     report.instance.as_mut().unwrap().notes.push(InstanceNote::Front(problem));
     slots.insert(slot("door/0"), report);
     let problems = s.view(None).services[&slot("web/0").service].problems.clone();
-    assert_eq!(Vec::from_iter(problems.into_iter().map(|it| it.kind)), [crate::problem::ProblemKind::Route]);
+    assert_eq!(
+        Vec::from_iter(problems.into_iter().map(|it| it.kind)),
+        [crate::trouble::problem::ProblemKind::Route]
+    );
 }

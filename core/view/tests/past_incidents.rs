@@ -8,9 +8,9 @@ use quorate_model::reach::LinkFault;
 
 use super::problems::fill_disk;
 use super::*;
-use crate::incidents::{IncidentList, TimeSpan, TroubleRecord, fold_incidents};
-use crate::model::{EventView, InstanceState, ServiceView};
-use crate::primary_model::{PrimaryPhase, PrimaryView, ServiceMemberView};
+use crate::model::cluster::{EventView, InstanceState, ServiceView};
+use crate::model::primaries::{PrimaryPhase, PrimaryView, ServiceMemberView};
+use crate::trouble::incidents::{IncidentList, TimeSpan, TroubleRecord, fold_incidents};
 use crate::{Problem, ProblemKind};
 
 pub(super) fn serve_web() -> (Scene, Token) {

@@ -7,7 +7,8 @@ use quorate_model::reach::{
 };
 
 use super::*;
-use crate::{VerdictWord, fence_terms};
+use crate::VerdictWord;
+use crate::fence_terms;
 
 pub(super) fn side(nodes: &[&str], majority: bool, mine: bool) -> PartitionSide {
     let nodes: Vec<NodeId> = nodes.iter().map(|name| id(name)).collect();

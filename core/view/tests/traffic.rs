@@ -3,7 +3,7 @@
 use quorate_model::front::{FrontCounts, RequestCounts, TRAFFIC_STEP, TrafficLedger};
 
 use super::*;
-use crate::incidents::{TroubleRecord, fold_incidents};
+use crate::trouble::incidents::{TroubleRecord, fold_incidents};
 
 /// Lets n1 and n3 each report these counts for `web`.
 fn report_counts(scene: &mut Scene, ledger: &mut TrafficLedger, counts: RequestCounts) {
