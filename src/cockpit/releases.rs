@@ -1,5 +1,5 @@
-//! Fetches the releases of a project for the cockpit, and compares two of them. The node hides secrets from a viewer.
-//! The values of variables are dropped here for every role, because a screen is often shared.
+//! Fetches the releases of a project for the cockpit, and compares two of them. No release has the value of a secret,
+//! and the node hides more from a viewer.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub(super) async fn fetch_releases(
     let request = ListReleasesRequest { show: Some(to), diff_from: Some(from), diff_to: to, ..request };
     let new = client.list_releases(request).await?.into_inner();
     let changes = word_changes(&new.project, &new.changes).into_iter().map(|change| {
-        let text = describe_by_name(&change);
+        let text = describe_shortly(&change);
         (change.service, text)
     });
     let comparison =
@@ -69,9 +69,8 @@ fn read_list(list: &ListReleasesResponse) -> ReleaseList {
 }
 
 fn read_release(list: &ListReleasesResponse, release: &ProjectRelease) -> ListedRelease {
-    let changes: Vec<FieldChange> = release.changes.iter().map(without_variable_values).collect();
     let restores = release.restores.map(|number| format!("back to {number}: ")).unwrap_or_default();
-    let summaries = summarize_release(&list.project, &changes);
+    let summaries = summarize_release(&list.project, &release.changes);
     let later = note_later_changes(&list.project, release);
     ListedRelease {
         number: release.number,
@@ -101,9 +100,8 @@ fn read_release(list: &ListReleasesResponse, release: &ProjectRelease) -> Listed
 
 /// Returns a long and a short note on what was changed while the release was current.
 fn note_later_changes(project: &str, release: &ProjectRelease) -> [String; 2] {
-    let changes = Vec::from_iter(release.later_changes.iter().map(without_variable_values));
-    summarize_release(project, &changes).map(|summary| {
-        if !changes.is_empty() {
+    summarize_release(project, &release.later_changes).map(|summary| {
+        if !release.later_changes.is_empty() {
             format!("(changed later: {summary})")
         } else if release.may_include_later_changes {
             "(may include later changes)".to_owned()
@@ -134,62 +132,31 @@ fn list_members(list: &ListReleasesResponse, release: &ProjectRelease) -> Vec<Re
     members.collect()
 }
 
-fn is_variable(change: &FieldChange) -> bool {
-    change.path.starts_with("spec.environment")
+fn describe_shortly(change: &FieldChange) -> String {
+    let [old, new] = quorate_paint::format::shorten_changed_lists(&change.old, &change.new);
+    describe_change(&FieldChange { old, new, ..change.clone() })
 }
 
-fn without_variable_values(change: &FieldChange) -> FieldChange {
-    let mut shown = change.clone();
-    if is_variable(change) {
-        shown.old.clear();
-        shown.new.clear();
-    }
-    shown
-}
-
-fn describe_by_name(change: &FieldChange) -> String {
-    let how = match (change.old.is_empty(), change.new.is_empty()) {
-        _ if !is_variable(change) => "",
-        (true, _) => " (new)",
-        (false, true) => " (removed)",
-        (false, false) => " (changed)",
-    };
-    let mut shown = without_variable_values(change);
-    [shown.old, shown.new] = quorate_paint::format::shorten_changed_lists(&shown.old, &shown.new);
-    describe_change(&shown) + how
-}
-
-/// Returns each line of a canonical service file without the value of a variable, after the name of its service.
-fn mask_lines(file: &str) -> Vec<(&str, String)> {
+/// Returns each line of a canonical service file after the name of its service.
+fn name_lines(file: &str) -> Vec<(&str, String)> {
     let mut service = "";
-    let mut environment_depth = None;
     let mut lines = Vec::new();
     for line in file.lines() {
         service = line.strip_prefix("name: ").unwrap_or(service);
-        let depth = line.len() - line.trim_start().len();
-        environment_depth = environment_depth.filter(|outer: &usize| depth > *outer);
-        if environment_depth.is_none() && line.trim_start().starts_with("environment:") {
-            environment_depth = Some(depth);
-        }
-        let variable = line.split_once(": ").filter(|_| environment_depth.is_some());
-        lines.push((
-            service,
-            variable.map_or_else(|| line.to_owned(), |(name, _)| format!("{name}: (hidden)")),
-        ));
+        lines.push((service, line.to_owned()));
     }
     lines
 }
 
 fn compare_files(old: &str, new: &str) -> Vec<FileDiffLine> {
-    // The unmasked lines are compared, so that a changed variable shows.
     let old_lines = Vec::from_iter(old.lines());
     let new_lines = Vec::from_iter(new.lines());
     let hunks = TextDiff::configure()
         .timeout(DIFF_TIMEOUT)
         .diff_slices(&old_lines, &new_lines)
         .grouped_ops(CONTEXT_LINES);
-    let old = mask_lines(old);
-    let new = mask_lines(new);
+    let old = name_lines(old);
+    let new = name_lines(new);
     let mut lines = Vec::new();
     for hunk in hunks {
         let changed = hunk.iter().filter(|part| part.tag() != DiffTag::Equal);
@@ -220,10 +187,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_variable_is_named_and_its_values_are_nowhere() {
+    fn a_changed_variable_is_shown_in_the_words_of_its_file() {
         let [old, new] = [1, 2].map(|number| {
             let text = format!(
-                "name: shop-web\nspec: {{command: [/bin/v{number}], environment: {{KEY: \"hush: {number}\\nhush\", SAME: hush}}}}"
+                "name: shop-web\nspec: {{command: [/bin/v{number}], environment: {{KEY: '${{PASSWORD}}@{number}'}}}}"
             );
             parse_service(&text, &SpecDefaults::default()).unwrap()
         });
@@ -234,14 +201,14 @@ mod tests {
             new: change.new.unwrap_or_default(),
             by_hand: false,
         }));
-        let described = Vec::from_iter(changes.iter().map(describe_by_name));
+        let described = Vec::from_iter(changes.iter().map(describe_shortly));
         let items = vec![ProjectRelease { later_changes: changes.clone(), changes, ..Default::default() }];
         let list = read_list(&ListReleasesResponse { items, ..Default::default() });
         assert!(list.items[0].summaries[1].ends_with("(changed later: shop-web)"), "{list:?}");
         let file = compare_files(&old.to_yaml(), &new.to_yaml());
         assert_eq!(file[0], FileDiffLine::Heading("shop-web".to_owned()));
-        for shown in [format!("{described:?}"), format!("{list:?}"), format!("{file:?}")] {
-            assert!(shown.contains("KEY") && shown.contains("/bin/v2") && !shown.contains("hush"), "{shown}");
+        for shown in [format!("{described:?}"), format!("{file:?}")] {
+            assert!(shown.contains("${PASSWORD}@2") && shown.contains("/bin/v2"), "{shown}");
         }
     }
 }
