@@ -3,7 +3,7 @@
 use quorate_import::{edit_variable, read_variables};
 use quorate_model::ids::GroupName;
 use quorate_proto::error::ApiError;
-use quorate_proto::{ConfigValue, ListReleasesResponse, ReleaseFate};
+use quorate_proto::{ConfigValue, ListReleasesResponse, ProjectRelease, ReleaseFate};
 use quorate_view::SOURCE_PREFIX;
 
 use crate::project_source::ProjectSource;
@@ -38,16 +38,30 @@ fn missing_error(project: &GroupName) -> ApiError {
     )
 }
 
-async fn fetch_source(
+/// Fetches the versions of a project's files with their numbers, newest first. It stops at those of the release `last`.
+pub async fn fetch_sources(
     store: &mut impl SourceStore,
     project: &GroupName,
-    version: u64,
-) -> Result<(u64, ProjectSource), ApiError> {
-    let stored = store.fetch_secret(format!("{SOURCE_PREFIX}{project}"), version).await?;
-    let stored = stored.ok_or_else(|| missing_error(project))?;
-    // The parser's own error could quote the files.
-    let source = serde_json::from_slice(&stored.value);
-    Ok((stored.version, source.map_err(|_| ApiError::failed("the stored files cannot be read", ""))?))
+    last: Option<u64>,
+) -> Result<Vec<(u64, ProjectSource)>, ApiError> {
+    let mut sources: Vec<(u64, ProjectSource)> = Vec::new();
+    let mut next = 0;
+    while let Some(stored) = store.fetch_secret(format!("{SOURCE_PREFIX}{project}"), next).await? {
+        // The parser's own error could quote the files.
+        let source: ProjectSource = serde_json::from_slice(&stored.value)
+            .map_err(|_| ApiError::failed("the stored files cannot be read", ""))?;
+        // Such files belong to a deleted project of the same name.
+        if sources.last().is_some_and(|(_, later)| source.release > later.release) {
+            break;
+        }
+        let is_last = stored.version <= 1 || Some(source.release) == last;
+        sources.push((stored.version, source));
+        if is_last {
+            break;
+        }
+        next = stored.version - 1;
+    }
+    Ok(sources)
 }
 
 /// Gives the files of a restored release the values that its rollback has kept.
@@ -72,47 +86,95 @@ fn keep_todays_values(source: &mut ProjectSource, today: &ProjectSource) -> Resu
     Ok(())
 }
 
+/// The files that a release runs, with the version that holds them. A rollback runs those of the release that it restores,
+/// with the values of the release that it replaces, and either of them may be a rollback too.
+fn recall_source(
+    number: u64,
+    releases: &[ProjectRelease],
+    sources: &[(u64, ProjectSource)],
+) -> Result<Option<(u64, ProjectSource)>, String> {
+    if let Some(own) = sources.iter().find(|(_, source)| source.release == number) {
+        return Ok(Some(own.clone()));
+    }
+    let Some(release) = releases.iter().find(|release| release.number == number) else { return Ok(None) };
+    let Some(restored) = release.restores.filter(|restored| *restored < number) else { return Ok(None) };
+    let Some((version, mut source)) = recall_source(restored, releases, sources)? else { return Ok(None) };
+    if !release.reverts_secrets {
+        // A release that an operator has deployed has no stored files, so the one before it stands in.
+        for replaced in releases
+            .iter()
+            .filter(|it| (restored..number).contains(&it.number) && it.fate() == ReleaseFate::Done)
+        {
+            if let Some((_, today)) = recall_source(replaced.number, releases, sources)? {
+                keep_todays_values(&mut source, &today)?;
+                break;
+            }
+        }
+    }
+    Ok(Some((version, source)))
+}
+
 /// Fetches the files of the deployed release, or those in one version of the secret.
 pub async fn fetch_released_source(
     store: &mut impl SourceStore,
     project: &GroupName,
     wanted_version: Option<u64>,
 ) -> Result<ReleasedSource, ApiError> {
-    let (mut version, mut source) = fetch_source(store, project, 0).await?;
     let list = store.fetch_releases(project).await?;
     let release = list.candidate.as_ref().map_or(list.current, |candidate| candidate.number);
-    // A rollback runs the files of the release that it restores.
-    let mut equals = vec![release];
-    for item in &list.items {
-        if equals.contains(&item.number) {
-            equals.extend(item.restores);
-        }
-    }
-    let is_done =
-        |number: u64| list.items.iter().any(|it| it.number == number && it.fate() == ReleaseFate::Done);
-    let mut today = None;
-    while wanted_version.map_or(!equals.contains(&source.release), |wanted| version > wanted) {
-        // Below this release, the versions are older or belong to a deleted project of the same name.
-        let may_follow = wanted_version.is_some() || equals.iter().any(|number| *number < source.release);
-        if version <= 1 || !may_follow {
-            return Err(missing_error(project));
-        }
-        if today.is_none() && is_done(source.release) {
-            today = Some(source);
-        }
-        (version, source) = fetch_source(store, project, version - 1).await?;
-    }
-    let is_reverted = list.items.iter().any(|item| item.reverts_secrets && equals.contains(&item.number));
-    if let Some(today) = today.filter(|_| !is_reverted) {
-        keep_todays_values(&mut source, &today)
-            .map_err(|why| ApiError::failed(format!("in the variables of {project}, {why}"), ""))?;
-    }
+    let sources = fetch_sources(store, project, Some(release).filter(|_| wanted_version.is_none())).await?;
+    let unreadable = |why: String| ApiError::failed(format!("in the variables of {project}, {why}"), "");
+    let deployed = recall_source(release, &list.items, &sources).map_err(unreadable)?;
+    let (version, source) =
+        match wanted_version.filter(|wanted| deployed.as_ref().is_none_or(|it| it.0 != *wanted)) {
+            None => deployed.ok_or_else(|| missing_error(project))?,
+            Some(wanted) => {
+                let found = sources.into_iter().find(|(version, _)| *version == wanted);
+                let (version, mut source) = found.ok_or_else(|| missing_error(project))?;
+                deployed
+                    .iter()
+                    .try_for_each(|(_, today)| keep_todays_values(&mut source, today))
+                    .map_err(unreadable)?;
+                (version, source)
+            }
+        };
     Ok(ReleasedSource { release, version, source })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Releases 1 to 3 have files. Each rollback names the release that it restores, and whether with its values.
+    fn recall_after(rollbacks: &[(u64, bool)]) -> String {
+        let sources = [3, 2, 1].map(|release| {
+            let variable_files = vec!["/a/.env".to_owned()];
+            let mut source = ProjectSource { release, variable_files, ..Default::default() };
+            source.set_text("/a/.env", format!("KEY=v{release}\n"));
+            (release, source)
+        });
+        let restored = rollbacks.iter().map(|(to, with_values)| (Some(*to), *with_values));
+        let releases = [(None, false); 3].into_iter().chain(restored).zip(1..);
+        let mut releases =
+            Vec::from_iter(releases.map(|((restores, reverts_secrets), number)| ProjectRelease {
+                number,
+                restores,
+                reverts_secrets,
+                fate: ReleaseFate::Done.into(),
+                ..Default::default()
+            }));
+        releases.reverse();
+        let (version, source) = recall_source(releases[0].number, &releases, &sources).unwrap().unwrap();
+        format!("files {version}, {}", source.find_text("/a/.env").unwrap().text.trim())
+    }
+
+    #[test]
+    fn an_edit_after_several_rollbacks_has_the_values_that_run() {
+        assert_eq!(recall_after(&[(2, false), (1, false)]), "files 1, KEY=v3");
+        assert_eq!(recall_after(&[(2, true), (1, false)]), "files 1, KEY=v2");
+        assert_eq!(recall_after(&[(1, true), (3, true)]), "files 3, KEY=v3");
+        assert_eq!(recall_after(&[(1, true), (3, true), (4, false)]), "files 1, KEY=v3");
+    }
 
     #[test]
     fn an_edit_after_a_rollback_has_todays_secrets_and_the_restored_tag() {
