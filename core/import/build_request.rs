@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quorate_model::spec::SecretValues;
+
 use crate::context::SourceKey;
 
 pub(crate) const BUILD_REPOSITORY: &str = "localhost/quorate-build";
@@ -54,6 +56,8 @@ pub struct BuildRequest {
     /// The name of the image without a tag.
     pub repository: String,
     pub recipe: BuildRecipe,
+    /// The values in the recipe that the builder's output must not show.
+    pub secret_values: SecretValues,
     /// The image of an earlier build that the service is deployed with.
     pub deployed_image: Option<String>,
     /// The engine's ID of that image, if the cluster has recorded it.

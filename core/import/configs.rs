@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_model::document::yaml_text;
-use quorate_model::env_file::{EnvSyntax, Variables};
+use quorate_model::env_file::{EnvSyntax, Variables, is_storable_name, write_assignment};
 use quorate_model::spec::SecretValues;
 
 use crate::context::{ImportContext, SourceKey};
@@ -70,20 +70,6 @@ impl ImportContext<'_> {
         configs.push(ImportedConfig { name: name.clone(), ..new });
         name
     }
-}
-
-/// Writes a line from which a node reads exactly this value.
-pub(crate) fn write_assignment(name: &str, value: &str) -> String {
-    if !value.contains(['\'', '\\', '\r']) {
-        return format!("{name}='{value}'\n");
-    }
-    let escaped = value.replace('\\', r"\\").replace('"', "\\\"").replace('$', r"\$").replace('\r', r"\r");
-    format!("{name}=\"{escaped}\"\n")
-}
-
-/// True if a file of variables can set this name.
-pub(crate) fn is_storable_name(name: &str) -> bool {
-    !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "_.-[]".contains(c))
 }
 
 /// The files of variables that one service uses.

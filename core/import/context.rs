@@ -9,7 +9,7 @@ use quorate_model::document::{
     DocumentError, ErrorCollector, Field, MAX_DOCUMENT_BYTES, TextPosition, decode_text,
 };
 use quorate_model::env_file::Variables;
-use quorate_model::spec::{SecretValues, write_reference};
+use quorate_model::spec::{SecretValues, TELLING_CHARS};
 
 use crate::build_request::BuildRequest;
 use crate::configs::ImportedConfig;
@@ -24,10 +24,8 @@ const BYTES_PER_FILE: usize = 4_096;
 const MAX_SHOWN_CHARS: usize = 600;
 /// The most subjects that one note names.
 const MAX_SUBJECTS: usize = 8;
-/// A text of this length is unlikely to be in a refusal by chance.
-const TELLING_CHARS: usize = 8;
-/// Shorter values stay in a refusal, since replacing them would garble its own words.
-const MIN_HIDDEN_CHARS: usize = 4;
+/// Shorter values stay in a refusal and in the output of a build, since replacing them would garble other words.
+pub const MIN_HIDDEN_CHARS: usize = 4;
 pub(crate) const USE_COMMAND_LINE: &str = "save the file, and run quorate deploy -f FILE";
 
 /// A note or a refusal.
@@ -117,24 +115,20 @@ impl FoldedNote {
     }
 }
 
-/// What a restricted deploy has to know about the labels of a service with references.
-pub(crate) struct InsertedLabels {
+/// What a restricted deploy has to know about a key of a service with references.
+pub(crate) struct InsertedTexts {
     pub filled: Variables,
     /// True if all their values come from the stored variables, which the files cannot change.
     pub are_stored: bool,
 }
 
-/// Replaces a value by its reference, also where the text has only its beginning.
-fn hide_value(text: &mut String, name: &str, value: &str) {
-    let shortest = value.char_indices().nth(TELLING_CHARS).map_or(value, |(end, _)| &value[..end]);
-    let reference = write_reference(name);
-    let mut from = 0;
-    while let Some(start) = text[from..].find(shortest).map(|at| from + at) {
-        let same = text[start..].chars().zip(value.chars()).take_while(|(one, other)| one == other);
-        let length: usize = same.map(|(c, _)| c.len_utf8()).sum();
-        text.replace_range(start..start + length, &reference);
-        from = start + reference.len();
-    }
+/// A variable can be in the name of an item such as `NAME=value`, but not in that of a service or of its key.
+fn hide_in_key(key: &mut String, values: &SecretValues, least: usize) {
+    let start =
+        if key.starts_with("services.") { key.match_indices('.').nth(2).map(|(at, _)| at) } else { Some(0) };
+    let mut rest = key.split_off(start.unwrap_or(key.len()));
+    values.hide_in(&mut rest, least);
+    key.push_str(&rest);
 }
 
 pub(crate) struct ImportContext<'a> {
@@ -149,8 +143,8 @@ pub(crate) struct ImportContext<'a> {
     pub skipped_builds: RefCell<BTreeSet<String>>,
     /// The paths of the host that stand in for paths of an archive, by the latter.
     pub kept_folders: RefCell<BTreeMap<String, String>>,
-    /// By the name of the service.
-    pub inserted_labels: RefCell<BTreeMap<String, InsertedLabels>>,
+    /// By the name of the service and the path of the key.
+    pub inserted_texts: RefCell<BTreeMap<(String, &'static str), InsertedTexts>>,
     pub shown_variables: RefCell<BTreeSet<String>>,
     /// The values that files of variables have put into each line.
     pub secret_lines: RefCell<BTreeMap<u32, SecretValues>>,
@@ -174,7 +168,7 @@ impl<'a> ImportContext<'a> {
             builds: RefCell::default(),
             skipped_builds: RefCell::default(),
             kept_folders: RefCell::default(),
-            inserted_labels: RefCell::default(),
+            inserted_texts: RefCell::default(),
             shown_variables: RefCell::default(),
             secret_lines: RefCell::default(),
             notes: RefCell::default(),
@@ -204,13 +198,13 @@ impl<'a> ImportContext<'a> {
     }
 
     pub fn note(&self, at: impl Into<SourceKey>, message: impl Into<String>) {
-        self.add_note(at.into(), message.into(), None);
+        self.add_note(at.into(), message.into(), None, false);
     }
 
     /// Notes something that can apply to many subjects. The message names none of them, and their list follows it after
     /// a colon.
     pub fn note_about(&self, at: impl Into<SourceKey>, message: impl Into<String>, subject: &str) {
-        self.add_note(at.into(), message.into(), Some(subject.to_owned()));
+        self.add_note(at.into(), message.into(), Some(subject.to_owned()), false);
     }
 
     /// Adds a note that data may be lost or unprotected.
@@ -220,12 +214,22 @@ impl<'a> ImportContext<'a> {
         message: impl Into<String>,
         subject: Option<&str>,
     ) {
-        let message: String = message.into();
-        self.add_note(at.into(), message.clone(), subject.map(str::to_owned));
-        self.notes.borrow_mut().entry(message).and_modify(|note| note.is_about_data = true);
+        self.add_note(at.into(), message.into(), subject.map(str::to_owned), true);
     }
 
-    fn add_note(&self, at: SourceKey, message: String, subject: Option<String>) {
+    fn add_note(
+        &self,
+        mut at: SourceKey,
+        mut message: String,
+        mut subject: Option<String>,
+        is_about_data: bool,
+    ) {
+        // Only the values of this line are hidden, because another value may be a word of the message too.
+        if let Some(values) = self.secret_lines.borrow().get(&at.place.line) {
+            hide_in_key(&mut at.key, values, MIN_HIDDEN_CHARS);
+            subject.iter_mut().for_each(|text| values.hide_in(text, MIN_HIDDEN_CHARS));
+            values.hide_in(&mut message, TELLING_CHARS);
+        }
         let mut notes = self.notes.borrow_mut();
         let note = notes.entry(message).or_insert_with(|| FoldedNote {
             first: at.clone(),
@@ -236,6 +240,7 @@ impl<'a> ImportContext<'a> {
         let file = self.find_file(at.place.line);
         note.places.insert((file.path, at.place.line - file.lines_before, at.key));
         note.subjects.extend(subject);
+        note.is_about_data |= is_about_data;
     }
 
     pub fn refuse(&self, at: impl Into<SourceKey>, message: impl Into<String>, remedy: impl Into<String>) {
@@ -357,14 +362,13 @@ impl<'a> ImportContext<'a> {
         Ok(self.name_files(notes.collect()))
     }
 
-    /// A refusal quotes what it cannot read, and may end up in the log of a CI job.
+    /// A refusal quotes what it cannot read, and end up in the log of a CI job.
     fn hide_values(&self, mut error: DocumentError) -> DocumentError {
         for (line, values) in self.secret_lines.borrow().iter() {
             let least = if *line == error.line { MIN_HIDDEN_CHARS } else { TELLING_CHARS };
-            for (name, value) in values.expose().iter().filter(|(_, value)| value.len() >= least) {
-                for text in [&mut error.field, &mut error.message, &mut error.remedy] {
-                    hide_value(text, name, value);
-                }
+            hide_in_key(&mut error.field, values, least);
+            for text in [&mut error.message, &mut error.remedy] {
+                values.hide_in(text, least);
             }
         }
         error

@@ -57,6 +57,8 @@ pub struct ImportOptions {
     pub builds: BuildChoice,
     /// The results of the builds, by the service of their request.
     pub built_images: BTreeMap<String, String>,
+    /// True if a service gets references even if it runs already with their values as plain text.
+    pub refers_always: bool,
     /// Set if the files may only release one project that is deployed.
     pub restriction: Option<DeployRestriction>,
 }

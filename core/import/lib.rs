@@ -26,7 +26,7 @@ pub use self::build_request::{BuildChoice, BuildNetwork, BuildRecipe, BuildReque
 pub use self::compose::{edit_variable, is_front, read_variables, review_stored_variables};
 pub use self::configs::ImportedConfig;
 use self::context::ImportContext;
-pub use self::context::Remark;
+pub use self::context::{MIN_HIDDEN_CHARS, Remark};
 pub use self::deployed::find_pinned_node;
 use self::draft::{ServiceDraft, write_drafts};
 pub use self::format::ForeignFormat;

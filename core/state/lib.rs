@@ -48,6 +48,7 @@ mod own_folders;
 mod part;
 mod part_update;
 mod patience;
+mod plain_texts;
 mod ports;
 mod prerequisites;
 mod project_forms;
@@ -100,6 +101,7 @@ pub use front_stops::FrontHandover;
 pub use operator_access::OperatorDenial;
 pub use part::PartSource;
 pub use part_update::PartUpdate;
+pub use plain_texts::name_earlier_secret;
 pub use prerequisites::Prerequisite;
 pub use quorate_model::access::SecretPhase;
 use quorate_model::asset::{AssetVersion, ConfigBody, Package};
@@ -139,6 +141,7 @@ pub use records::operations::{
 pub use records::part_scope::PartScope;
 pub use records::patience::{PatienceChange, PatienceRecord, SlotPatience};
 pub use records::placement::{Hold, NodeSlots, SlotPorts};
+pub use records::plain_texts::{FormSecret, ReferringForm};
 pub use records::recovery::RecoveryRecord;
 pub use records::releases::{
     CandidateRelease, ChangedMember, Release, ReleaseFailure, ReleaseFate, ReleaseMember, ReleaseMembers,
@@ -290,8 +293,13 @@ pub struct State {
     pub sessions: RecordTable<SessionId, SessionRecord>,
     /// The owners of stopped stacks that were started for a one-off container, and when.
     pub woken_stacks: RecordTable<ServiceName, Revision>,
-    /// The containers of projects whose versions are from before level 16, and so may contain the values of variables.
-    pub plain_services: RecordTable<ServiceName, Revision>,
+    /// The texts of projects' containers from before level 16, by their digests. They may contain the values of variables.
+    /// A row has no form until a model shows which values those are, and stays while an instance has those texts.
+    pub plain_texts: RecordTable<(ServiceName, u64), Vec<ReferringForm<u64>>>,
+    /// The releases that have restored an earlier one with the values of its secrets.
+    pub value_rollbacks: RecordTable<(GroupName, u64), Revision>,
+    /// The secrets `PROJECT.env` that an admin has stored.
+    pub reserved_variables: RecordTable<AssetName, Revision>,
     /// Remembered answers.
     pub clients: RecordTable<ClientId, ClientRecord>,
 

@@ -188,12 +188,17 @@ impl OperatorCheck<'_> {
     /// who may change all of the project.
     fn check_project_secret(&self, name: &AssetName) -> Result<(), OperatorDenial> {
         let state = self.state;
+        self.check_unclaimed_variables(name)?;
         let mut owners: BTreeSet<&str> = name.as_str().strip_suffix(".env").into_iter().collect();
         if state.is_secret_config(name) {
             for ((project, _), release) in state.releases.iter() {
-                if name.as_str().starts_with(&format!("{project}-"))
-                    && release.members.values().any(|member| uses_config(&member.spec, name))
-                {
+                let mut specs = release.members.values().map(|member| &member.spec);
+                // A file may also name a secret that is not the project's. Only a deploy stores the values of references.
+                let is_made = name.as_str().starts_with(&format!("{project}-"));
+                if specs.any(|spec| {
+                    (is_made && uses_config(spec, name))
+                        || spec.list_value_configs().any(|it| it.name == *name)
+                }) {
                     owners.insert(project.as_str());
                 }
             }
@@ -208,6 +213,27 @@ impl OperatorCheck<'_> {
             })?;
         }
         Ok(())
+    }
+
+    /// An admin's `PROJECT.env` is the admin's until the admin deploys that project, or gives the secret to a service.
+    /// An operator's own service in a group of that name is no such project.
+    fn check_unclaimed_variables(&self, name: &AssetName) -> Result<(), OperatorDenial> {
+        let Some(project) = name.as_str().strip_suffix(".env") else { return Ok(()) };
+        let is_member =
+            |spec: &ServiceSpec| spec.group.as_ref().is_some_and(|group| group.as_str() == project);
+        let mut versions = self.state.services.values().flat_map(|record| &record.versions);
+        if !self.state.reserved_variables.contains_key(name)
+            || versions
+                .any(|it| uses_config(&it.spec, name) || (is_member(&it.spec) && !it.spec.origin.restricted))
+        {
+            return Ok(());
+        }
+        Err(OperatorDenial {
+            because: format!(
+                "an admin has stored {name} as the variables of the project {project}, and has not deployed it"
+            ),
+            remedy: "this takes the role admin; store a secret for operators under a name that does not end in .env",
+        })
     }
 
     /// Like [`Self::check_service`], for a release that leaves the backups of a stack as they are.

@@ -3,7 +3,7 @@
 //! State cannot decrypt a secret. So a file of variables is not merged but listed twice: the earlier version supplies
 //! the variables that were removed since, and today's version overrides all others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_formats::spec::RunDigest;
@@ -12,7 +12,7 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{ConfigUse, OnChange, ServiceSpec};
 use quorate_model::units::WallMs;
 
-use crate::{Rejection, Release, State};
+use crate::{Rejection, State};
 
 /// Which secrets a rollback runs with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +30,7 @@ impl State {
         values: RollbackValues,
     ) -> Result<Arc<ServiceSpec>, Rejection> {
         let earlier = self.spec_for_rollback(name, to)?;
-        let (Some(project), Some(service)) = (self.project_of(name), self.services.get(name)) else {
+        let (Some(project), Some(service)) = (self.find_owning_project(name), self.services.get(name)) else {
             return Ok(earlier);
         };
         // An unfinished rollout returns to exactly what ran before it.
@@ -44,6 +44,12 @@ impl State {
         Ok(self.keep_secrets(project, &earlier, deployed.map_or(WallMs(0), |known| known.at)))
     }
 
+    /// The project of a service, also if that is a stack from before there were releases.
+    pub fn find_owning_project(&self, name: &ServiceName) -> Option<&GroupName> {
+        let spec = &self.services.get(name)?.spec;
+        self.project_of(name).or(spec.stack_owner().and(spec.group.as_ref()))
+    }
+
     /// `earlier` with the secrets that the project runs with now. `since` is when `earlier` was deployed.
     pub(crate) fn keep_secrets(
         &self,
@@ -54,21 +60,42 @@ impl State {
         if self.level < FeatureLevel::V0_14 {
             return earlier.clone();
         }
-        let mut spec = ServiceSpec::clone(earlier);
-        if let Some(now) = self.services.get(&earlier.name).map(|service| &service.spec) {
-            spec.assets.configs.clone_from(&now.assets.configs);
-            if spec.has_same_instance_spec(now)
-                && self.list_wanted_configs(earlier) == self.list_wanted_configs(now)
+        let now = self.services.get(&earlier.name).map(|service| &service.spec);
+        let referring = self.to_referring_spec(earlier);
+        let mut spec = ServiceSpec::clone(&referring);
+        // A service keeps its very definition if only values differ, so that its instances keep running.
+        if let Some(now) = now {
+            let today = self.to_referring_spec(now);
+            if referring.read_texts() == today.read_texts()
+                && referring.has_inserted_values() == today.has_inserted_values()
+                && self.list_wanted_configs(&referring) == self.list_wanted_configs(&today)
             {
-                return Arc::new(spec);
+                let mut same = spec.clone();
+                same.set_texts(now.read_texts());
+                same.assets.configs.clone_from(&now.assets.configs);
+                if same.has_same_instance_spec(now) {
+                    return Arc::new(same);
+                }
             }
         }
         let members =
             self.services.values().filter(|it| !it.deleting && it.spec.group.as_ref() == Some(project));
-        let deployed = Vec::from_iter(members.flat_map(|service| service.spec.assets.stored_configs()));
-        let secrets = ProjectSecrets { state: self, deployed, env_copy: format!("{project}-env"), since };
-        let configs = &earlier.assets.configs;
-        spec.assets.configs = (0..configs.len()).flat_map(|at| secrets.renew(configs, at)).collect();
+        let members = Vec::from_iter(members.map(|service| self.to_referring_spec(&service.spec)));
+        let secrets = ProjectSecrets {
+            state: self,
+            deployed: members.iter().flat_map(|member| list_top_layers(&member.assets.configs)).collect(),
+            own: members
+                .iter()
+                .find(|member| member.name == earlier.name)
+                .map_or(&[], |it| &it.assets.configs),
+            env_copy: format!("{project}-env"),
+            since,
+        };
+        let configs = &referring.assets.configs;
+        let layers = Vec::from_iter((0..configs.len()).flat_map(|at| secrets.renew(configs, at)));
+        let is_repeated = |at: usize| layers[at].path.is_none() && layers[at + 1..].contains(&layers[at]);
+        spec.assets.configs =
+            (0..layers.len()).filter(|at| !is_repeated(*at)).map(|at| layers[at].clone()).collect();
         Arc::new(spec)
     }
 
@@ -82,40 +109,55 @@ impl State {
         config.is_stored() && !config.is_folder && self.is_secret_config(&config.name)
     }
 
-    /// True if `later` runs with an older version of a secret than `earlier` did.
-    pub fn reverts_secrets(&self, earlier: &Release, later: &Release) -> bool {
-        let list_versions = |release: &Release| {
-            let mut versions = BTreeMap::new();
-            let used = release.members.values().flat_map(|member| &member.spec.assets.configs);
-            for config in used.filter(|config| self.is_kept_by_rollback(config)) {
-                let newest = versions.entry(config.name.clone()).or_insert(config.version);
-                *newest = config.version.max(*newest);
-            }
-            versions
-        };
-        let before = list_versions(earlier);
-        list_versions(later)
-            .iter()
-            .any(|(name, version)| before.get(name).is_some_and(|known| version < known))
+    /// True if this release is a rollback that has brought the earlier values back, as all did before level 16.
+    pub fn reverts_secrets(&self, project: &GroupName, number: u64) -> bool {
+        self.find_release(project, number).is_some_and(|release| release.restores.is_some())
+            && (self.level < FeatureLevel::V0_14
+                || self.value_rollbacks.contains_key(&(project.clone(), number)))
     }
 
-    /// The configurations of a spec without the versions of its secrets, and without what a rollback has added.
-    fn list_wanted_configs(&self, spec: &ServiceSpec) -> Vec<ConfigUse> {
-        let mut wanted = Vec::new();
-        for config in &spec.assets.configs {
-            if !self.is_kept_by_rollback(config) {
-                wanted.push(config.clone());
-            } else if config.path.is_some() || config.on_change != OnChange::Nothing {
-                wanted.push(ConfigUse { version: 0, ..config.clone() });
+    /// The configurations of a spec without the values of its references, without the versions of its secrets, and
+    /// without what a rollback has added. A secret file is known by its path.
+    fn list_wanted_configs(&self, spec: &ServiceSpec) -> Vec<WantedConfig> {
+        let describe = |config: &ConfigUse| match &config.path {
+            _ if config.is_inserted => None,
+            _ if !self.is_kept_by_rollback(config) => Some(WantedConfig::Exact(config.clone())),
+            Some(path) => Some(WantedConfig::SecretFile(path.clone())),
+            None => {
+                (config.on_change != OnChange::Nothing).then(|| WantedConfig::Variables(config.name.clone()))
             }
-        }
-        wanted
+        };
+        spec.assets.configs.iter().filter_map(describe).collect()
     }
+}
+
+/// True if a later version of the same file of variables follows. That one need not have the higher number.
+fn is_overridden(configs: &[ConfigUse], at: usize) -> bool {
+    let config = &configs[at];
+    let is_same_use = |other: &ConfigUse| {
+        other.path.is_none() && other.name == config.name && other.is_inserted == config.is_inserted
+    };
+    config.path.is_none() && configs[at + 1..].iter().any(is_same_use)
+}
+
+fn list_top_layers(configs: &[ConfigUse]) -> impl Iterator<Item = &ConfigUse> {
+    let top =
+        configs.iter().enumerate().filter(|(at, config)| config.is_stored() && !is_overridden(configs, *at));
+    top.map(|(_, config)| config)
+}
+
+#[derive(PartialEq, Eq)]
+enum WantedConfig {
+    Exact(ConfigUse),
+    SecretFile(String),
+    Variables(AssetName),
 }
 
 struct ProjectSecrets<'a> {
     state: &'a State,
     deployed: Vec<&'a ConfigUse>,
+    /// The configurations that the service itself has today.
+    own: &'a [ConfigUse],
     /// The name under which a deploy stores `.env` for `env_file`.
     env_copy: String,
     since: WallMs,
@@ -136,17 +178,27 @@ impl ProjectSecrets<'_> {
     /// The configurations that take the place of one of an earlier spec.
     fn renew(&self, configs: &[ConfigUse], at: usize) -> Vec<ConfigUse> {
         let config = &configs[at];
-        let is_same_use =
-            |other: &ConfigUse| other.name == config.name && other.is_inserted == config.is_inserted;
-        let is_overridden = config.path.is_none()
-            && configs[at + 1..].iter().any(|other| other.path.is_none() && is_same_use(other));
+        let is_secret = |config: &ConfigUse| self.state.is_kept_by_rollback(config);
+        // The secret of a file may have another name today.
+        let same_file =
+            self.own.iter().find(|own| own.path.is_some() && own.path == config.path && is_secret(own));
+        if let Some(own) = same_file.filter(|_| is_secret(config)) {
+            return vec![ConfigUse { name: own.name.clone(), version: own.version, ..config.clone() }];
+        }
         let today = self
             .find_todays_version(&config.name)
-            .filter(|_| !is_overridden && self.state.is_kept_by_rollback(config));
+            .filter(|_| !is_overridden(configs, at) && is_secret(config));
         let Some(version) = today else { return vec![config.clone()] };
         let renewed = ConfigUse { version, ..config.clone() };
         let is_deployed = self.deployed.iter().any(|used| used.name == config.name);
-        if config.path.is_some() || (version == config.version && is_deployed) {
+        // After a rollback, the service may have this secret only for the variables that later ones lack.
+        let find_rank = |layer: &ConfigUse| self.own.iter().rposition(|own| own.name == layer.name);
+        let is_covered = find_rank(config).is_some_and(|rank| {
+            self.own[rank + 1..]
+                .iter()
+                .any(|later| later.on_change == OnChange::Nothing && later.path.is_none())
+        });
+        if config.path.is_some() || (version == config.version && is_deployed && !is_covered) {
             return vec![renewed];
         }
         let fix = |name: &AssetName, version: u64| ConfigUse {
@@ -158,7 +210,7 @@ impl ProjectSecrets<'_> {
         let mut layers =
             Vec::from_iter((version != config.version).then(|| fix(&config.name, config.version)));
         // A variable may have moved to another service, or between `env_file` and a reference.
-        let is_whole_file = is_deployed && !config.is_inserted;
+        let is_whole_file = is_deployed && !config.is_inserted && !is_covered;
         let others = self.deployed.iter().filter(|used| {
             self.has_project_variables(config)
                 && self.has_project_variables(used)
@@ -167,14 +219,16 @@ impl ProjectSecrets<'_> {
         });
         let others = BTreeSet::from_iter(others.map(|used| &used.name)).into_iter().filter_map(|name| {
             let (version, stored) = self.state.configs.find_version(name, self.find_todays_version(name)?)?;
-            (stored.at > self.since).then(|| fix(name, version))
+            let is_own =
+                config.is_inserted && self.own.iter().any(|own| own.is_inserted && own.name == *name);
+            (is_own || stored.at > self.since).then(|| fix(name, version))
         });
-        // A secret that nothing uses any more is older than the others.
-        if is_deployed {
-            layers.extend(others.chain([renewed]));
-        } else {
-            layers.extend([renewed].into_iter().chain(others));
-        }
+        // A secret that nothing uses any more is older than the others. Of those in use, the service's own come last,
+        // in the order in which they give today's values.
+        let mut todays = Vec::from_iter(others);
+        todays.insert(if is_deployed { todays.len() } else { 0 }, renewed);
+        todays.sort_by_key(find_rank);
+        layers.extend(todays);
         layers
     }
 }

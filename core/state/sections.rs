@@ -123,7 +123,9 @@ sections! {
     41 slot_pairs Written::IfUsed,
     42 releases Written::IfUsed,
     43 candidates Written::IfUsed,
-    93 plain_services Written::IfUsed,
+    93 plain_texts Written::IfUsed,
+    98 value_rollbacks Written::IfUsed,
+    99 reserved_variables Written::IfUsed,
 }
 
 impl State {

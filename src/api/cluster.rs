@@ -14,8 +14,8 @@ use quorate_proto::error::ApiError;
 use quorate_proto::{
     AgreeRequest, AgreeResponse, CallResult, FinishUpgradeRequest, GetOutcomeRequest, GetSettingsRequest,
     JoinTokenRequest, JoinTokenResponse, RaftStatusRequest, RaftStatusResponse, SaveSnapshotRequest,
-    Settings, SilenceRequest, SnapshotPart, TestReceiversRequest, TestReceiversResponse,
-    TransferLeaderRequest, change_handlers,
+    SeparateValuesRequest, Settings, SilenceRequest, SnapshotPart, TestReceiversRequest,
+    TestReceiversResponse, TransferLeaderRequest, change_handlers,
 };
 use quorate_state::State;
 use quorate_state::command::Command;
@@ -170,6 +170,12 @@ impl ClusterService for ClusterApi {
     async fn finish_upgrade(&self, request: Request<FinishUpgradeRequest>) -> WriteResult {
         let command = Command::RaiseLevel { to: FeatureLevel::NEWEST };
         write::submit_for_response(&*self.node_api, request.into_inner().options, command).await
+    }
+
+    async fn separate_values(&self, request: Request<SeparateValuesRequest>) -> WriteResult {
+        Ok(Response::new(
+            crate::earlier_values::separate_project(&*self.node_api, request.into_inner()).await?,
+        ))
     }
 
     async fn raft_status(&self, _: Request<RaftStatusRequest>) -> CallResult<RaftStatusResponse> {

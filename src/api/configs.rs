@@ -207,9 +207,18 @@ impl ConfigWrite {
         let answer = write::submit_command(node_api, options, self.to_command()).await?;
         let mut response = write::answer_to_proto(&answer);
         let after = read::load_state(node_api, false).await.unwrap_or_else(|_| Arc::new(self.try_out()));
+        let is_unreserved = self.name.as_str().ends_with(".env")
+            && after.level >= FeatureLevel::V0_14
+            && after.is_secret_config(&self.name)
+            && !after.reserved_variables.contains_key(&self.name);
+        // The log does not record roles.
+        if is_unreserved && Caller::current().is_none_or(|caller| caller.is_admin()) {
+            write::submit_command(node_api, None, Command::ReserveVariables(self.name.clone())).await?;
+        }
         response.config_version = self.find_stored_version(answer.result.as_ref().ok(), &after).unwrap_or(0);
         (response.changes, response.notes) = self.describe_effects(&after);
         response.notes.extend(env_notes::notes_on_put(node_api, &after, &self.name).await);
+        response.notes.extend(env_notes::note_on_dropped(node_api, &self.before, &after, &self.name).await);
         let changed = after.services.iter().filter(|(name, record)| {
             !record.stopped && response.changes.iter().any(|change| change.service == name.as_str())
         });
@@ -259,6 +268,7 @@ impl ConfigWrite {
             Err(_) => "would be new".to_owned(),
         };
         plan.notes.extend(env_notes::notes_on_put(node_api, &after, &self.name).await);
+        plan.notes.extend(env_notes::note_on_dropped(node_api, &self.before, &after, &self.name).await);
         plan.notes.extend(notes.into_iter().chain([format!("{} {diff}", self.name)]));
         let find_newest = |state: &State| state.configs.find_version(&self.name, 0).map(|(number, _)| number);
         let keeps_config = find_newest(&self.before) == find_newest(&after);

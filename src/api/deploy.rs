@@ -22,7 +22,7 @@ use crate::ports::NodeApi;
 use crate::release_orders::{DeployTerms, STEP_PATIENCE, find_release_number};
 use crate::successor_wait::await_successors;
 use crate::trace_notes::note_on_untraced_copies;
-use crate::{env_notes, operator_access, read, what_if, write};
+use crate::{earlier_values, env_notes, operator_access, read, what_if, write};
 
 /// The number of attempts when someone else changes the same service concurrently.
 const MAX_ATTEMPTS: u32 = 5;
@@ -283,6 +283,7 @@ async fn deploy_services(
                 response.notes.extend(size_note);
                 response.notes.extend(terms.and_then(|_| note_on_kept_front(&state, &specs)));
                 response.notes.extend(image_notes);
+                response.notes.extend(earlier_values::separate_after_deploy(node_api, &state, &specs).await);
                 response
                     .notes
                     .extend(note_on_untraced_copies(&specs, || node_api.list_untraced_nodes(&state)));

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::ports::Caller;
 use quorate_model::env_file::Variables;
 use quorate_model::ids::AssetName;
 use quorate_model::spec::{ConfigUse, ServiceSpec};
@@ -55,6 +56,36 @@ pub(super) async fn notes_on_put(node_api: &dyn NodeApi, state: &State, name: &A
         notes.extend(notes_on_password(node_api, state, name).await.unwrap_or_default());
     }
     notes
+}
+
+/// Names the variables that a new version of `PROJECT.env` lacks, such as one of `set-var`. No command prints that file.
+pub(super) async fn note_on_dropped(
+    node_api: &dyn NodeApi,
+    before: &State,
+    after: &State,
+    name: &AssetName,
+) -> Option<String> {
+    let may_read = Caller::current().is_none_or(|caller| caller.is_admin());
+    let project = name.as_str().strip_suffix(".env").filter(|_| may_read && after.is_secret_config(name))?;
+    after.current_release(&project.parse().ok()?)?;
+    let deadline = Instant::now() + KEY_TIMEOUT;
+    let mut files = Vec::new();
+    for state in [before, after] {
+        let body = state.configs.find_version(name, 0)?.1.content.clone();
+        let text = timeout_at(deadline, node_api.assets().open_config(name.clone(), body.clone()))
+            .await
+            .ok()?
+            .ok()?;
+        files.push(body.env_syntax.parse(&text).ok()?);
+    }
+    let dropped =
+        Vec::from_iter(files[0].keys().filter(|it| !files[1].contains_key(*it)).map(String::as_str));
+    (!dropped.is_empty()).then(|| {
+        format!(
+            "the new version of {name} lacks {}, which the next deploy will remove; `quorate config rollback {name}` brings the earlier one back",
+            dropped.join(", ")
+        )
+    })
 }
 
 async fn notes_on_password(node_api: &dyn NodeApi, state: &State, name: &AssetName) -> Option<Vec<String>> {

@@ -19,6 +19,7 @@ mod cluster;
 mod configs;
 mod data;
 mod deploy;
+mod earlier_values;
 mod env_notes;
 mod front_notes;
 mod gossip;

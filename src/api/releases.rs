@@ -50,8 +50,7 @@ pub(super) fn list_releases(
         let mut item = describe_release(number, release);
         let before =
             state.releases_of(&project).find(|(other, it)| *other < number && it.fate == ReleaseFate::Done);
-        item.reverts_secrets = release.restores.is_some()
-            && before.is_some_and(|(_, before)| state.reverts_secrets(before, release));
+        item.reverts_secrets = state.reverts_secrets(&project, number);
         if !request.brief {
             let own = recall_members(state, &project, release, release.at);
             if let Some((_, before)) = before {

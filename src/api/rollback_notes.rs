@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_model::ids::ServiceName;
+use quorate_model::asset::ConfigBody;
+use quorate_model::ids::{ServiceName, Version};
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{ConfigUse, ServiceSpec};
 use quorate_state::command::Command;
@@ -36,7 +37,14 @@ fn list_restored(
     let (Command::RollBack { service, to } | Command::RollBackWithValues { service, to }) = command else {
         return None;
     };
-    state.project_of(service)?;
+    // Without releases, a stack takes back the services that its last deploy replaced.
+    if let Some(stack) = state.stacks.get(service).filter(|_| to.is_none()) {
+        let restore = |(name, version): &(ServiceName, Version)| {
+            Some((name.clone(), state.spec_for_asked_rollback(name, Some(*version), values).ok()?))
+        };
+        return Some((stack.replaced.iter().filter_map(restore).collect(), None));
+    }
+    state.find_owning_project(service)?;
     let spec = state.spec_for_asked_rollback(service, *to, values).ok()?;
     let versions = &state.services.get(service)?.versions;
     let restored = versions.iter().find(|known| known.spec.assets == spec.assets).map(|known| known.version);
@@ -50,21 +58,29 @@ struct SecretReader<'a> {
 }
 
 impl SecretReader<'_> {
-    async fn read_variables(&self, config: &ConfigUse) -> Option<BTreeMap<String, String>> {
-        let (_, found) = self.state.configs.find_version(&config.name, config.version)?;
-        let opened = self.node_api.assets().open_config(config.name.clone(), found.content.clone());
-        found.content.env_syntax.parse(&timeout_at(self.deadline, opened).await.ok()?.ok()?).ok()
+    async fn open(&self, config: &ConfigUse, body: &Arc<ConfigBody>) -> Option<Vec<u8>> {
+        let opened = self.node_api.assets().open_config(config.name.clone(), body.clone());
+        timeout_at(self.deadline, opened).await.ok()?.ok()
     }
 
     /// The secret variables of a service by their names. A file counts as one value, and so does what cannot be read.
-    async fn read(&self, spec: &ServiceSpec) -> BTreeMap<String, Vec<u8>> {
+    async fn read(&self, spec: &Arc<ServiceSpec>) -> BTreeMap<String, Vec<u8>> {
+        let spec = self.state.to_referring_spec(spec);
         let mut secrets = BTreeMap::new();
         for config in spec.assets.stored_configs().filter(|it| self.state.is_kept_by_rollback(it)) {
-            let variables = if config.path.is_none() { self.read_variables(config).await } else { None };
-            if let Some(variables) = variables {
+            let Some((_, found)) = self.state.configs.find_version(&config.name, config.version) else {
+                continue;
+            };
+            let text = self.open(config, &found.content).await;
+            let variables = text.as_ref().filter(|_| config.path.is_none());
+            if let Some(variables) = variables.and_then(|text| found.content.env_syntax.parse(text).ok()) {
                 secrets.extend(variables.into_iter().map(|(name, value)| (name, value.into_bytes())));
-            } else if let Some((_, found)) = self.state.configs.find_version(&config.name, config.version) {
-                secrets.insert(format!("the secret {}", config.name), found.content.bytes.clone());
+            } else {
+                let what = config
+                    .path
+                    .as_ref()
+                    .map_or(format!("the secret {}", config.name), |path| format!("the file {path}"));
+                secrets.insert(what, text.unwrap_or_else(|| found.content.bytes.clone()));
             }
         }
         secrets
@@ -128,5 +144,19 @@ pub(super) async fn note_on_values(node_api: &dyn NodeApi, state: &State, comman
             join_names(&returning)
         ));
     }
+    notes.extend(chosen.values().filter_map(|spec| note_on_unknown_origins(state, spec)));
     notes
+}
+
+fn note_on_unknown_origins(state: &State, earlier: &ServiceSpec) -> Option<String> {
+    let now = &state.services.get(&earlier.name).filter(|_| state.has_unknown_origins(earlier))?.spec;
+    let paths = BTreeSet::from_iter(earlier.read_texts().list_changed_paths(&now.read_texts()));
+    (!paths.is_empty()).then(|| {
+        format!(
+            "that version of {} is from before release 0.14, and nothing shows which of its texts came from variables; \
+             the rollback brings back {} as written then, with any earlier password",
+            earlier.name,
+            join_names(&paths)
+        )
+    })
 }

@@ -96,7 +96,9 @@ pub(super) fn list_spec_changes(state: &State, command: &Command) -> Vec<FieldCh
     match command {
         Command::Deploy { spec } => deploy::list_changes(state, spec),
         // Without releases, a stack takes back only the services that its last deploy replaced.
-        Command::RollBack { service, .. } if state.find_stack_spec(service).is_some() => {
+        Command::RollBack { service, .. } | Command::RollBackWithValues { service, .. }
+            if state.find_stack_spec(service).is_some() =>
+        {
             let is_member = |name: &ServiceName| {
                 state.services.get(name).is_some_and(|it| !it.deleting && !state.has_left_stack(&it.spec))
             };
@@ -120,7 +122,18 @@ pub(super) fn note_on_rollback(state: &State, command: &Command) -> Option<Strin
             format!("{project} gives up release {number}, and returns to release {current}")
         }
         RollbackKind::Restore(number) if rollback.members.is_empty() && rollback.removed.is_empty() => {
-            format!("{project} runs the code of release {number} already")
+            let differs = |earlier: &u64| {
+                let plan = state.plan_project_rollback(&project, Some(*earlier));
+                plan.is_ok_and(|plan| !plan.members.is_empty() || !plan.removed.is_empty())
+            };
+            let other = state
+                .releases_of(&project)
+                .map(|(earlier, _)| earlier)
+                .filter(|it| *it < number)
+                .find(differs);
+            let advice =
+                other.map(|other| format!("; to return to the code before it, roll back with --to {other}"));
+            format!("{project} runs the code of release {number} already{}", advice.unwrap_or_default())
         }
         RollbackKind::Restore(number) => {
             format!("{project} returns to release {number}; no step runs, and no data change")

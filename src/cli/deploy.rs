@@ -34,7 +34,7 @@ use crate::output_format::{OutputFormat, print, print_note};
 use crate::prune::UnlistedServices;
 use crate::releases::follow::{BegunRelease, wait_for_release};
 use crate::releases::host_queue::await_earlier_deploys;
-use crate::releases::turns::{DeployTurn, await_turn, fetch_newest_number};
+use crate::releases::turns::{DeployTurn, EditTurn, await_turn, fetch_newest_number};
 use crate::report::{WriteReport, describe_binding, print_plan, report_write};
 use crate::service_files::ServiceText;
 use crate::wait::{WaitArgs, WaitGoal, wait_for_goal};
@@ -151,23 +151,22 @@ impl FileArgs {
 pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) -> Result<(), ApiError> {
     let DeployArgs { file: args, wait } = args;
     let given = args.read_files(client).await?;
-    deploy_given(client, given, args, wait).await
+    deploy_given(client, given, args, wait, None).await
 }
 
-/// Deploys or plans the files of a release after an edit.
+/// Deploys the files of a release after an edit. Without a turn, it only prints the plan.
 pub(super) async fn release_edit(
     client: &mut ApiClient,
     edit: ProjectEdit,
     wait: WaitArgs,
-    is_dry_run: bool,
+    turn: Option<EditTurn>,
 ) -> Result<(), ApiError> {
     client.data_dir = find_data_dir().or(client.data_dir.take());
     let args = FileArgs::default();
     let given = args.choices.take_input(HandedInput::Edit(Box::new(edit)))?;
-    if is_dry_run {
-        plan_given(client, given, args).await
-    } else {
-        deploy_given(client, given, args, wait).await
+    match turn {
+        None => plan_given(client, given, args).await,
+        Some(_) => deploy_given(client, given, args, wait, turn).await,
     }
 }
 
@@ -176,6 +175,7 @@ async fn deploy_given(
     mut given: GivenFiles,
     args: FileArgs,
     wait: WaitArgs,
+    edit_turn: Option<EditTurn>,
 ) -> Result<(), ApiError> {
     let described = match &mut given {
         GivenFiles::Own(text) => guess_services(text),
@@ -188,7 +188,8 @@ async fn deploy_given(
         GivenFiles::Own(_) => false,
         GivenFiles::Foreign(files) => files.may_build(),
     };
-    if let Some(project) = ServiceSpec::find_shared_project(&described).filter(|_| is_compose) {
+    let shared_project = ServiceSpec::find_shared_project(&described).filter(|_| is_compose);
+    if let Some(project) = shared_project.filter(|_| edit_turn.is_none()) {
         ticket =
             await_earlier_deploys(client, project.as_str(), Duration::from_millis(wait.timeout.0)).await?;
         if may_build || args.restrict_to.is_some() {
@@ -204,13 +205,15 @@ async fn deploy_given(
         let (checked, _) = check_import(client, files, &args, IntakeMode::Copy, WantedNotes::None).await?;
         checked.build_images(files, args.build_flags()).await?;
     }
-    // An edit of files that another deploy has replaced would undo that deploy.
-    if let GivenFiles::Foreign(files) = &given {
-        known_release = files.find_edited_release().or(known_release);
-    }
     let known_gaps = KnownBackupGaps::fetch(client, &described).await;
-    let SubmittedDeploy { mut answer, names, project, leftovers } =
-        submit_in_turn(client, &mut given, &described, &args, &wait, known_release).await?;
+    let SubmittedDeploy { mut answer, names, project, leftovers } = match edit_turn.zip(shared_project) {
+        Some((edit, project)) => {
+            edit.refuse_if_overtaken(client, project.as_str()).await?;
+            ticket = edit.ticket;
+            submit_files(client, &mut given, &args, edit.turn).await?
+        }
+        None => submit_in_turn(client, &mut given, &described, &args, &wait, known_release).await?,
+    };
     if let (GivenFiles::Foreign(files), Some(project)) = (&mut given, &project) {
         files.store_source(client, project, answer.release).await;
     }

@@ -10,7 +10,8 @@ use serde_json::json;
 
 use crate::client::{ApiClient, write_call};
 use crate::fetch::fetch_local_table;
-use crate::output_format::{OutputFormat, print, print_json};
+use crate::import::earlier_values::separate_earlier_values;
+use crate::output_format::{OutputFormat, print, print_json, print_note};
 use crate::table::TextTable;
 
 #[derive(Debug, Args)]
@@ -65,9 +66,17 @@ pub(super) async fn run_cluster_version(client: &mut ApiClient, args: &VersionAr
 async fn finish_upgrade(client: &mut ApiClient) -> Result<(), ApiError> {
     let request = proto::FinishUpgradeRequest { options: Some(client.write_options()) };
     let answer = write_call!(client, ClusterServiceClient::finish_upgrade, request)?;
+    let notes = separate_earlier_values(client).await.map_err(|mut error| {
+        error.message = format!(
+            "the upgrade is final, but earlier versions may still have the values of variables, so run this command again: {}",
+            error.message
+        );
+        error
+    })?;
     match client.output {
-        OutputFormat::Json => print_json(&json!({ "revision": answer.revision })),
+        OutputFormat::Json => print_json(&json!({ "revision": answer.revision, "notes": notes })),
         OutputFormat::Table => {
+            notes.iter().for_each(|note| print_note(&format!("note: {note}")));
             print(&format!("the cluster uses release {} now\n", env!("CARGO_PKG_VERSION")))
         }
     }

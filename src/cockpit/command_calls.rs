@@ -184,6 +184,8 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::SetAddressRange(_)
         | Command::SetBackupSettings(_)
         | Command::AdvanceClusterBackup(_)
+        | Command::SeparateValues(..)
+        | Command::ReserveVariables(_)
         | Command::ChangePatience(_)
         | Command::SetOnFailure { .. }
         | Command::Silence { .. }

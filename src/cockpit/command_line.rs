@@ -13,6 +13,7 @@ use anyhow::{Context, bail};
 use quorate_model::ids::GroupName;
 use quorate_proto::PlanResponse;
 use quorate_proto::error::ApiError;
+use quorate_tui::HiddenInput;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -40,6 +41,8 @@ thread_local!(static CALL: RefCell<Option<CockpitCall>> = const { RefCell::new(N
 #[derive(Default)]
 pub struct CockpitCall {
     pub secret: String,
+    /// Takes the place of standard input.
+    pub input: Option<HiddenInput>,
     /// Cancelled once the cockpit no longer waits for the command.
     pub abandoned: CancellationToken,
     pub plan: Option<PlanResponse>,
@@ -79,8 +82,6 @@ pub struct ProjectEdit {
     pub edited: ProjectSource,
     /// If the project's stored variables were edited: the version to replace, and the new text.
     pub stored_variables: Option<(u64, String)>,
-    /// The edit is refused if the project has a later release than this. The cockpit binds its edits to a revision instead.
-    pub newest_release: Option<u64>,
     /// The commit of the released code, if the edit changes only a variable.
     pub commit: Option<String>,
 }
@@ -151,8 +152,9 @@ fn capture_panics() {
 async fn run(
     attached: &AttachedNode,
     words: Vec<String>,
+    input: Option<HiddenInput>,
 ) -> anyhow::Result<(Result<u8, ApiError>, CockpitCall)> {
-    within_timeout(run_call(attached, words, CockpitCall::default())).await?
+    within_timeout(run_call(attached, words, CockpitCall { input, ..CockpitCall::default() })).await?
 }
 
 /// Runs a command for as long as it takes. Dropping the future stops it.
@@ -179,12 +181,16 @@ pub(super) async fn run_call(
 }
 
 /// Returns what a command prints. The output of a failed command is the error.
-pub(super) async fn collect_output(attached: &AttachedNode, words: Vec<String>) -> anyhow::Result<String> {
+pub(super) async fn collect_output(
+    attached: &AttachedNode,
+    words: Vec<String>,
+    input: Option<HiddenInput>,
+) -> anyhow::Result<String> {
     // A backup or a restore takes as long as its data need, and would continue after a timeout anyway.
     let ended = if words.iter().any(|word| word == "--now" || word == "--restore") {
         run_call(attached, words, CockpitCall::default()).await
     } else {
-        run(attached, words).await
+        run(attached, words, input).await
     };
     match ended? {
         (Ok(0), call) => Ok(call.text()),
@@ -195,9 +201,10 @@ pub(super) async fn collect_output(attached: &AttachedNode, words: Vec<String>) 
 pub(super) async fn fetch_plan(
     attached: &AttachedNode,
     mut words: Vec<String>,
+    input: Option<HiddenInput>,
 ) -> anyhow::Result<PlanResponse> {
     words.insert(0, "--dry-run".to_owned());
-    match run(attached, words).await? {
+    match run(attached, words, input).await? {
         // The dialog of a command line does not say how long the change may take.
         (Ok(_), CockpitCall { plan: Some(plan), .. }) => Ok(PlanResponse { worst_case_ms: None, ..plan }),
         (Ok(_), call) => bail!("{}", call.text().trim()),

@@ -190,7 +190,6 @@ async fn prepare_call(
                 released,
                 edited,
                 stored_variables,
-                newest_release: None,
                 commit: None,
             })));
         }

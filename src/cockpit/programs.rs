@@ -39,7 +39,10 @@ fn shell_command(script: &str) -> Command {
 /// Runs a program without the terminal, and returns its output. The output of a failed program is the error.
 pub(super) async fn collect_output(attached: &AttachedNode, program: Program) -> anyhow::Result<String> {
     let (script, variables) = match program {
-        Program::Quorate(words) => return crate::command_line::collect_output(attached, words).await,
+        Program::Quorate(words) => return crate::command_line::collect_output(attached, words, None).await,
+        Program::QuorateWithInput(words, input) => {
+            return crate::command_line::collect_output(attached, words, Some(input)).await;
+        }
         Program::Shell { script, variables } => (script, variables),
         Program::Editor(_) | Program::ConfigEditor(_) => bail!("an editor needs the terminal"),
     };
@@ -117,6 +120,7 @@ pub(super) async fn run_on_terminal(
             Ok(Some(edited))
         }
         Program::Quorate(words) => run_quorate_on_terminal(attached, words).await.map(|()| None),
+        Program::QuorateWithInput(..) => bail!("a command with an input cannot have the terminal"),
     }
 }
 

@@ -159,10 +159,10 @@ impl RequestSender {
                     feed.send(Msg::CommandResult { id, outcome });
                 });
             }
-            CockpitRequest::PreviewProgram { id, words } => {
+            CockpitRequest::PreviewProgram { id, words, input } => {
                 tokio::spawn(async move {
                     let project = words.get(1).filter(|_| words[0] == "rollback").cloned();
-                    let plan = command_line::fetch_plan(&attached, words)
+                    let plan = command_line::fetch_plan(&attached, words, input)
                         .await
                         .map_err(|error| format!("{error:#}"));
                     let outcome = plan.map(|plan| plan_to_preview_with_changes(plan, project.as_deref()));

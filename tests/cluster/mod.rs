@@ -90,7 +90,7 @@ mod shutdowns;
 mod stack_edits;
 mod stack_releases;
 mod stacks;
-mod standard_streams;
+pub mod standard_streams;
 mod standby_disks;
 mod standby_trust;
 mod standbys;

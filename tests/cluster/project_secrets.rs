@@ -9,8 +9,21 @@ use crate::cluster::standard_streams::run_shell;
 
 /// Every secret value begins with this.
 const MARKER: &str = "m4rker";
-const VARIABLES: [&str; 10] =
-    ["ENTRY", "WORD", "LINE", "MAP", "LIST", "PASSED", "LABEL", "CHECK", "CONTENT", "FILE"];
+const VARIABLES: [&str; 13] = [
+    "ENTRY", "WORD", "LINE", "MAP", "LIST", "PASSED", "LABEL", "CHECK", "CONTENT", "FILE", "USER", "FOLDER",
+    "ARGUMENT",
+];
+/// A build that prints its arguments, and fails so that it leaves no image.
+const BUILD: &str = r#"
+name: marked
+services:
+  web:
+    build:
+      dockerfile_inline: "FROM IMAGE\nARG A WEB_PASSED\nRUN echo got $$A $$WEB_PASSED ${WEB_WORD}; false"
+      args: [A=$WEB_ARGUMENT, WEB_PASSED]
+      labels: {key: $WEB_LABEL}
+      network: none
+"#;
 /// Writes all that the container got into `/got`. `SOURCE` begins the names of the variables.
 const SERVICE: &str = r#"
 services:
@@ -20,10 +33,12 @@ services:
     init: true
     restart: always
     network_mode: none
+    user: $SOURCE_USER
+    working_dir: /srv/$SOURCE_FOLDER
     entrypoint:
       - sh
       - -c
-      - 'test $$CODE != bad && { echo $$0 "$$@"; env; cat /content /run/secrets/*; } >/new && mv /new /got && exec sleep 1000'
+      - 'test $$CODE != bad && { echo $$0 "$$@"; pwd; id -gn; env; cat /content /run/secrets/*; } >/new && mv /new /got && exec sleep 1000'
       - --entry=${SOURCE_ENTRY}
     command: --word ${SOURCE_WORD} ${SOURCE_LINE}
     env_file: NAME.vars
@@ -111,7 +126,7 @@ impl MarkedProject {
             let mark = |key: &str| format!("{MARKER}-{generation}-{name}-{key}");
             let words =
                 format!("--entry={} --word {} {} two words\n", mark("ENTRY"), mark("WORD"), mark("LINE"));
-            let others = ["PASSED", "CONTENT", "FILE", "LISTED", "KEY"].map(mark);
+            let others = ["PASSED", "CONTENT", "FILE", "LISTED", "KEY", "USER", "FOLDER"].map(mark);
             for part in others.into_iter().chain([words, format!("MAP=db://a:{}@{code}\n", mark("MAP"))]) {
                 assert!(got.contains(&part), "{part} is not in:\n{got}");
             }
@@ -136,6 +151,15 @@ fn no_value_of_a_secret_is_shown_or_stored_and_a_rollback_revives_none() {
     let cluster = Cluster::formed(1);
     // A busy engine can keep the host from answering for seconds.
     cluster.done(0, &["settings", "set", "heartbeat.timeout=60s"]);
+    // Each account is root with a group of its own, so the group shows which one a container has.
+    let generations = ["old", "other", "new", "bad", "last"].into_iter();
+    let accounts =
+        generations.flat_map(|it| ["web", "part"].map(|name| format!("{MARKER}-{it}-{name}-USER")));
+    let lines =
+        accounts.zip(1..).map(|(name, id)| (format!("{name}:x:0:{id}::/:\n"), format!("{name}:x:{id}:\n")));
+    let (users, groups): (String, String) = lines.collect();
+    cluster.write_text("root/etc/passwd", &users);
+    cluster.write_text("root/etc/group", &groups);
     let image = make_image(cluster.dir.path(), "marked");
     let project = MarkedProject { cluster, image: image.0.clone() };
     project.run("for role in viewer operator; do q token create $role --role $role >$role.token; done", 0);
@@ -148,6 +172,10 @@ fn no_value_of_a_secret_is_shown_or_stored_and_a_rollback_revives_none() {
     project.assert_runs("one", "old");
     let labels = "docker inspect $(docker ps -q) | grep -c -e '\"key\": \"m4rker-old-.*-LABEL\"'";
     assert_eq!(project.run(labels, 0).trim(), "2");
+
+    project.cluster.write_text("build/compose.yaml", &BUILD.replace("IMAGE", &project.image));
+    let (code, said) = project.search("tar -c -C build . | q deploy -");
+    assert!(code != 0 && said.contains("got ${WEB_ARGUMENT} ${WEB_PASSED} ${WEB_WORD}"), "{said}");
 
     // The key may not change a label, also by a value that it sends itself.
     project.write("one", "other");
@@ -164,6 +192,10 @@ fn no_value_of_a_secret_is_shown_or_stored_and_a_rollback_revives_none() {
     // The release is held, because the image has a volume. Giving it up restores exactly what ran before.
     project.run("q rollback marked --wait", 0);
     project.assert_runs("two", "new");
+    // The engine's own error quotes an account that the image lacks.
+    let said = project.run("echo m4rker-unknown | q config set-var marked WEB_USER --wait", 1);
+    assert!(said.contains("spec.user"), "{said}");
+    project.run("q rollback marked --wait", 0);
     project.run("q config put marked.env --secret -f stored.env", 0);
     project.run("sed -i 's/^    init: true/    mem_limit: $WEB_MAP/' repo/compose.yaml", 0);
     assert!(project.run(from_ci, 2).contains("mem_limit"));
@@ -198,9 +230,69 @@ fn no_value_of_a_secret_is_shown_or_stored_and_a_rollback_revives_none() {
     project.assert_runs("three", "last");
 
     // A node has the values only for as long as it runs the containers.
-    project.run("q stop --group marked --wait; rm -r repo stored.env", 0);
+    project.run("q stop --group marked --wait; rm -r repo root stored.env", 0);
     quorate_rig::wait::await_some("no file of the node has a marker", || {
         let (_, files) = run_shell(&project.cluster, &format!("grep -rlas {MARKER} . || true"));
         if files.is_empty() { Ok(()) } else { Err(files) }
     });
+}
+
+/// A container with `KEY=bad` ends at once.
+const PLAIN_PROJECT: &str = r#"
+name: plain
+services:
+  web:
+    image: IMAGE
+    pull_policy: never
+    init: true
+    restart: always
+    network_mode: none
+    environment: {KEY: $KEY, A: '${A:-}', B: '${B:-}'}
+    command: [sh, -c, 'test $$KEY != bad && echo CODE $$KEY $$A $$B >/new && mv /new /got && exec sleep 1000']
+    healthcheck: {test: test CODE != two && test -e /got, interval: 1s, start_period: 5m}
+"#;
+
+#[test]
+fn a_variable_is_set_in_the_release_that_runs_once_its_turn_has_come() {
+    require_engine();
+    let cluster = Cluster::formed(1);
+    // A busy engine can keep the host from answering for seconds.
+    cluster.done(0, &["settings", "set", "heartbeat.timeout=60s"]);
+    let image = make_image(cluster.dir.path(), "plain");
+    let project = MarkedProject { cluster, image: image.0.clone() };
+    let deploy = |code: &str, options: &str| {
+        let text = PLAIN_PROJECT.replace("IMAGE", &project.image).replace("CODE", code);
+        project.cluster.write_text("repo/compose.yaml", &text);
+        project.run(&format!("tar -c -C repo . | q deploy - {options}"), 0);
+    };
+    let read_container = || {
+        let pid = &project.cluster.running(0, "plain-web", 1)[0]["pid"];
+        fs::read_to_string(format!("/proc/{pid}/root/got")).unwrap()
+    };
+    project.run("echo KEY=old | q config put plain.env --secret -f -", 0);
+    deploy("one", "--wait");
+
+    // The second release never becomes healthy, and is given up while the command waits for it.
+    deploy("two", "");
+    project.run(
+        "echo new | q config set-var plain KEY --wait >set.log 2>&1 & \
+         until grep -qs 'waiting for the end' set.log; do kill -0 $!; sleep 0.1; done; q rollback plain; wait $!",
+        0,
+    );
+    assert_eq!(read_container(), "one new\n");
+
+    project.run(
+        "echo a | q config set-var plain A --wait & echo b | q config set-var plain B --wait; wait $!",
+        0,
+    );
+    assert_eq!(read_container(), "one new a b\n");
+
+    let said = project.run("printf 'KEY=next\\nA=a\\nC=c\\n' | q config put plain.env --secret -f -", 0);
+    assert!(said.contains("lacks B,"), "{said}");
+    let listed: serde_json::Value =
+        serde_json::from_str(&project.run("q config vars plain -o json", 0)).unwrap();
+    let pending = Vec::from_iter(listed["items"].as_array().unwrap().iter().map(|it| it["pending"].as_str()));
+    assert_eq!(pending, [None, Some("removed"), Some("added"), Some("changed")]);
+    assert!(project.run("q config set-var plain KEY m4rker", 2).contains("standard input"));
+    project.run("q stop --group plain --wait", 0);
 }

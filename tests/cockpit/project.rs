@@ -90,6 +90,18 @@ fn wording_a_pasted_project_gets_its_volume_and_its_variables_and_is_edited_with
     screen.confirm();
     await_log("compose\nfirst\nsecond\n");
 
+    await_some("the edit is done", || {
+        let releases = cluster.json(0, &["versions", &name])?;
+        if releases["current"] == 2 { Ok(()) } else { Err(releases.to_string()) }
+    });
+    screen.press("\r1");
+    screen.until("home is back", Duration::from_secs(60), |text| !text.contains("ACCEPTED"));
+    screen.press(&format!(":config set-var {name} GREETING\r"));
+    screen.shows("value of GREETING");
+    screen.press("third\r");
+    screen.confirm();
+    await_log("compose\nfirst\nsecond\nthird\n");
+
     let source = format!("quorate.source.{name}");
     assert!(cluster.json(0, &["configs", &source]).is_ok());
     for list in ["configs", "events"] {

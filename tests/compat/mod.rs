@@ -11,6 +11,7 @@ mod manuals;
 mod mixed;
 pub mod released;
 mod rollouts;
+mod secrets;
 mod state_folders;
 mod tenants;
 mod upgrade;

@@ -30,6 +30,7 @@ mod footer;
 mod graphs;
 mod groups;
 mod header;
+mod hidden_input;
 mod incident_list;
 mod keymap;
 mod location;
@@ -80,6 +81,7 @@ pub use deploy_messages::{
 };
 pub use draw::{DrawResult, draw, paint_app};
 pub use feed::Feed;
+pub use hidden_input::HiddenInput;
 pub use log_lines::{HALF_PAGE_LINES, LinePosition, LogLine, LogPage, LogSearch, PageQuery, SearchDirection};
 pub use memory::CockpitMemory;
 pub use msg::{

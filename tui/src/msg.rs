@@ -13,6 +13,7 @@ use quorate_view::{ClusterView, HistoryStep, Outlook, OutlookQuery, PastView, Se
 
 use crate::config_edit::ConfigEdit;
 use crate::deploy_messages::{DeployNews, DeployRequest};
+use crate::hidden_input::HiddenInput;
 use crate::log_lines::{LogLine, LogPage, PageQuery};
 use crate::memory::CockpitMemory;
 use crate::places::{Place, PlaceRow};
@@ -289,6 +290,7 @@ pub enum CockpitRequest {
         id: u64,
         /// The program's arguments.
         words: Vec<String>,
+        input: Option<HiddenInput>,
     },
     /// Run a program on the terminal, which the cockpit leaves alone until [`Msg::TerminalReturned`].
     LendTerminal(Program),
@@ -325,6 +327,8 @@ pub enum CockpitRequest {
 pub enum Program {
     /// This program's command line with these arguments, connected to the attached node.
     Quorate(Vec<String>),
+    /// The same, with a value in place of its standard input.
+    QuorateWithInput(Vec<String>, HiddenInput),
     /// One of the operator's own commands.
     Shell {
         /// The script for `sh -c`.

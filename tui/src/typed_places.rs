@@ -4,7 +4,7 @@
 use crate::app::App;
 use crate::commands::find_by_name;
 use crate::location::ScreenId;
-use crate::places::command_lines::{CommandLine, FORMS, Impact, SHELL_ONLY, find_form};
+use crate::places::command_lines::{CommandLine, FORMS, Impact, SET_VARIABLE, SHELL_ONLY, find_form};
 use crate::places::table::PLACES;
 use crate::popup_state::{Offer, OfferedAction};
 use crate::rows::nodes;
@@ -151,6 +151,14 @@ fn offer_command_line(words: &[&str]) -> Option<Offer> {
     if lacks_subject {
         let help = format!("put the name before any option: {} {}", form.words, form.usage);
         return Some(offer(words.join(" "), help, OfferedAction::Refused));
+    }
+    // The text of an offer enters the history, so it must not have a value.
+    if form.words == SET_VARIABLE && (arguments.len() > 2 || arguments.iter().any(|word| word.contains('=')))
+    {
+        let help = "end the line after the name; the cockpit asks for the value";
+        let names = arguments.iter().take(2).filter_map(|word| word.split('=').next());
+        let line = Vec::from_iter([form.words].into_iter().chain(names)).join(" ");
+        return Some(offer(line, help, OfferedAction::Refused));
     }
     if arguments.len() < form.usage.split_whitespace().count() {
         let is_place = PLACES.iter().any(|it| it.names.contains(&form.words));

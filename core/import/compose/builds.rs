@@ -4,14 +4,16 @@
 use std::collections::BTreeMap;
 
 use quorate_model::document::Field;
+use quorate_model::env_file::is_storable_name;
 use quorate_model::image::WantedImage;
+use quorate_model::spec::SecretValues;
 
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
 use super::project::ComposeProject;
 use crate::build_request::{
     BUILD_REPOSITORY, BuildChoice, BuildNetwork, BuildRecipe, BuildRequest, Dockerfile,
 };
-use crate::configs::{MAX_VARIABLES, is_storable_name};
+use crate::configs::MAX_VARIABLES;
 use crate::context::SourceKey;
 use crate::names::join_path;
 
@@ -72,6 +74,10 @@ pub(super) fn request_builds<'a>(
             let others =
                 list_base_images(project, &recipe, &origin).into_iter().filter(|base| *base != alias);
             bases.extend(others.map(|base| (base, origin.clone())));
+            let mut secret_values = SecretValues::default();
+            project.sources.collect_values(&build, &mut secret_values);
+            let secrets = recipe.secrets.iter().map(|(id, bytes)| (id, String::from_utf8_lossy(bytes)));
+            secret_values.extend(secrets.map(|(id, text)| (id.clone(), text.trim().to_owned())));
             requests.push(BuildRequest {
                 service: name.to_owned(),
                 repository: format!(
@@ -80,6 +86,7 @@ pub(super) fn request_builds<'a>(
                     name_component(name)
                 ),
                 recipe,
+                secret_values,
                 deployed_image: deployed.as_ref().map(|image| image.name.clone()),
                 deployed_id: deployed.and_then(|image| image.pin?.id),
                 origin,

@@ -43,8 +43,15 @@ fn read_words(context: &ImportContext<'_>, field: &Field<'_>) -> Option<Vec<Stri
     if !field.is_scalar() {
         return read_items(Some(field.clone())).iter().map(read_text).collect();
     }
-    let (words, operator) =
-        split_words(&read_text(field)?).map_or_else(|why| field.report_error(why, SHELL_REMEDY), Some)?;
+    let refuse = |why: &str| match context.secret_lines.borrow().get(&field.position().line) {
+        Some(values) => {
+            let names = Vec::from_iter(values.expose().keys().map(String::as_str)).join(", ");
+            let message = format!("with the value of {names} inserted, {why}");
+            field.report_error(message, "write the command as a list, whose items are not split")
+        }
+        None => field.report_error(why, SHELL_REMEDY),
+    };
+    let (words, operator) = split_words(&read_text(field)?).map_or_else(refuse, Some)?;
     if let Some(operator) = operator {
         context
             .note(field, format!("as in Compose, the command ends at the first {operator}; {SHELL_REMEDY}"));

@@ -174,12 +174,11 @@ fn describe_file(
         let text = read_text(&field)?;
         context.count_bytes(&item.into(), text.len())?;
         // A deploy replaces no container only to encrypt what the cluster has already.
-        let is_deployed = context
-            .options
-            .deployed
-            .iter()
-            .flat_map(|spec| &spec.assets.configs)
-            .any(|config| config.path.as_deref() == Some(target) && config.text.as_ref() == Some(&text));
+        let is_deployed =
+            !context.options.refers_always
+                && context.options.deployed.iter().flat_map(|spec| &spec.assets.configs).any(|config| {
+                    config.path.as_deref() == Some(target) && config.text.as_ref() == Some(&text)
+                });
         let has_values =
             context.options.has_inserted_values() && project.sources.find_written(field.position()).is_some();
         if (has_values && !is_deployed) || !project.sources.list_secret_names(field.position()).is_empty() {

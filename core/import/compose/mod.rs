@@ -50,6 +50,7 @@ use self::load::{LoadedProject, MAX_SERVICES, load_project};
 pub(crate) use self::mounts::is_system_path;
 pub use self::private_ports::is_front;
 use self::project::ComposeProject;
+pub(crate) use self::references::LABELS_PATH;
 use self::service::translate_service;
 pub use self::variable_edits::{edit_variable, read_variables};
 pub use self::variables::review_stored_variables;

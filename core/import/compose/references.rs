@@ -6,20 +6,22 @@ use std::collections::BTreeMap;
 use quorate_model::document::{Field, TextPosition, YamlValue, yaml_text, yaml_text_list};
 use quorate_model::env_file::Variables;
 use quorate_model::spec::{
-    HealthProbe, SPLIT_MARK, SecretValues, ServiceSpec, Workload, escape_references, split_words,
-    write_reference,
+    HealthProbe, SPLIT_MARK, SecretValues, ServiceSpec, USER_PATH, WORKING_DIR_PATH, Workload,
+    escape_references, may_refer_to_setting, split_words,
 };
 
 use super::extension_keys::list_scalars;
 use super::project::ComposeProject;
 use super::variable_sources::VariableSources;
-use crate::configs::{is_storable_name, store_inserted_values};
-use crate::context::InsertedLabels;
+use crate::configs::store_inserted_values;
+use crate::context::InsertedTexts;
 use crate::draft::ServiceDraft;
+use crate::names::join_path;
 
 const COMMAND: &str = "spec.command";
 const ENTRYPOINT: &str = "spec.entrypoint";
 const CHECK: &str = "health.exec.command";
+pub(crate) const LABELS_PATH: &str = "spec.labels";
 
 fn find_field<'a>(parent: &Field<'a>, key: &str) -> Option<Field<'a>> {
     parent.entries().into_iter().find(|(name, _)| *name == key).map(|(_, field)| field)
@@ -50,7 +52,10 @@ fn runs_already(deployed: &ServiceSpec, draft: &ServiceDraft) -> bool {
         && list_words(draft, ENTRYPOINT) == container.entrypoint
         && list_words(draft, CHECK) == check
         && list_pairs(draft, "spec.environment") == container.environment
-        && list_pairs(draft, "spec.labels") == container.labels
+        && list_pairs(draft, LABELS_PATH) == container.labels
+        && list_words(draft, USER_PATH) == container.user.as_slice()
+        && list_words(draft, WORKING_DIR_PATH).first().map(|path| join_path("", path))
+            == container.working_dir
 }
 
 /// Collects the values of one service.
@@ -78,14 +83,8 @@ impl<'a> ReferenceWriter<'a> {
 
     /// Keeps a whole text secret, if the file's words do not give it.
     fn hide_text(&mut self, key: &str, text: &str) -> String {
-        let stem = if is_storable_name(key) { key } else { "text" };
-        let mut name = format!("{stem}.value");
-        while self.values.expose().contains_key(&name) {
-            name.push_str(".next");
-        }
-        self.values.extend([(name.clone(), text.to_owned())]);
         self.files.push(None);
-        write_reference(&name)
+        self.values.add_whole_text(key, text)
     }
 
     fn write_text(&mut self, key: &str, place: Option<TextPosition>, text: &str) -> String {
@@ -111,6 +110,19 @@ impl<'a> ReferenceWriter<'a> {
             (name.clone(), self.write_text(name, places.get(name.as_str()).copied(), text))
         };
         pairs.iter().map(write).collect()
+    }
+
+    /// Writes `user` or `working_dir`. Returns its value, and what takes its place.
+    fn write_setting(
+        &mut self,
+        draft: &ServiceDraft,
+        path: &str,
+        field: Option<Field<'_>>,
+    ) -> Option<(String, String)> {
+        let text = list_words(draft, path).pop()?;
+        let place = field.map(|field| field.position()).filter(|_| may_refer_to_setting(path, &text));
+        let written = self.write_text(path, place, &text);
+        Some((text, written))
     }
 
     /// The words end with the items of the field. A health check drops its first item, or gets a shell in front.
@@ -145,7 +157,7 @@ impl<'a> ReferenceWriter<'a> {
     }
 }
 
-/// Rewrites the commands, labels and variables of a draft. Returns false, and changes nothing, if they get no references.
+/// Rewrites the texts of a draft that can have references. Returns false, and changes nothing, if they get no references.
 /// `environment` has all the variables that the service sets itself.
 pub(super) fn write_references(
     project: &ComposeProject<'_>,
@@ -156,18 +168,29 @@ pub(super) fn write_references(
 ) -> bool {
     let context = project.context;
     if !context.options.has_inserted_values()
-        || project.find_deployed(name).is_some_and(|deployed| runs_already(deployed, draft))
+        || (!context.options.refers_always
+            && project.find_deployed(name).is_some_and(|deployed| runs_already(deployed, draft)))
     {
         return false;
     }
     let mut writer =
         ReferenceWriter { sources: &project.sources, values: SecretValues::default(), files: Vec::new() };
-    let filled_labels = list_pairs(draft, "spec.labels");
-    let labels = writer.write_pairs(find_field(service, "labels"), &filled_labels);
     let is_stored =
         |path: &Option<&str>| path.zip(context.host).is_some_and(|(path, host)| host.is_stored(path));
+    let filled_labels = list_pairs(draft, LABELS_PATH);
+    let labels = writer.write_pairs(find_field(service, "labels"), &filled_labels);
+    let label_files = writer.files.len();
     let inserted_labels =
-        InsertedLabels { filled: filled_labels, are_stored: writer.files.iter().all(is_stored) };
+        InsertedTexts { filled: filled_labels, are_stored: writer.files.iter().all(is_stored) };
+    let user = writer.write_setting(draft, USER_PATH, find_field(service, "user"));
+    let inserted_user = InsertedTexts {
+        filled: user.iter().map(|(text, _)| (USER_PATH.to_owned(), text.clone())).collect(),
+        are_stored: writer.files[label_files..].iter().all(is_stored),
+    };
+    let folder = writer.write_setting(draft, WORKING_DIR_PATH, find_field(service, "working_dir"));
+    let settings = [(USER_PATH, user), (WORKING_DIR_PATH, folder)]
+        .into_iter()
+        .filter_map(|(path, setting)| Some((path.to_owned(), yaml_text(setting?.1))));
     let environment = writer.write_pairs(find_field(service, "environment"), environment);
     let command = find_field(service, "command");
     // The command takes the place of an empty entry point.
@@ -192,13 +215,17 @@ pub(super) fn write_references(
     let pairs = [("labels", labels), ("environment", environment)].into_iter().flat_map(|(key, pairs)| {
         pairs.into_iter().map(move |(name, text)| (format!("spec.{key}.{name}"), yaml_text(text)))
     });
-    for (path, value) in pairs.chain(commands) {
+    for (path, value) in pairs.chain(commands).chain(settings) {
         draft.set(&path, value, draft.find_origin(&path));
     }
     let qualified = project.qualify(name);
     let own_file = context.find_path(&draft.origin());
     let file = writer.files.iter().flatten().next().copied().unwrap_or(&own_file);
     store_inserted_values(context, draft, &format!("{qualified}-variables"), file, &writer.values);
-    context.inserted_labels.borrow_mut().insert(qualified, inserted_labels);
+    let judged = [(LABELS_PATH, inserted_labels), (USER_PATH, inserted_user)];
+    context
+        .inserted_texts
+        .borrow_mut()
+        .extend(judged.map(|(path, texts)| ((qualified.clone(), path), texts)));
     true
 }

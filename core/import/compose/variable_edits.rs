@@ -2,11 +2,10 @@
 
 use std::ops::Range;
 
-use quorate_model::env_file::Variables;
+use quorate_model::env_file::{Variables, is_storable_name, write_assignment};
 use quorate_model::spec::SecretValues;
 
 use super::variables::{Interpolation, parse_statement};
-use crate::configs::{is_storable_name, write_assignment};
 use crate::context::{ImportContext, SourceKey};
 use crate::input::{ImportOptions, InputFile};
 
@@ -48,7 +47,7 @@ pub fn read_variables(text: &str) -> Result<SecretValues, String> {
 /// Sets a variable to exactly this value, or removes it. It keeps its place, because later lines may refer to it.
 pub fn edit_variable(text: &str, name: &str, value: Option<&str>) -> Result<String, String> {
     if !is_storable_name(name) {
-        return Err("the name of a variable has only letters, digits and _".to_owned());
+        return Err("the name of a variable has only letters, digits, _, - and dots".to_owned());
     }
     let ParsedFile { mut text, places, .. } = parse_file(text)?;
     let line = value.map(|value| write_assignment(name, value)).unwrap_or_default();

@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::document::{DocumentNode, DocumentValue, TextPosition};
+use quorate_model::document::{DocumentNode, DocumentValue, Field, TextPosition};
 use quorate_model::env_file::Variables;
-use quorate_model::spec::{SecretValues, escape_references, write_reference};
+use quorate_model::spec::{
+    SecretValues, USER_PATH, escape_references, may_refer_to_setting, write_reference,
+};
 
 use super::extension_keys::EXTENSION;
 use super::merge::{find_child, find_child_mut, list_entries, list_items, scalar_text, text_value};
@@ -30,10 +32,33 @@ pub(super) struct WrittenText {
 fn is_kept_secret(path: &[&str]) -> bool {
     matches!(
         path,
-        ["services", _, "environment" | "labels" | "command" | "entrypoint"]
+        ["services", _, "environment" | "labels" | "command" | "entrypoint" | "working_dir"]
             | ["services", _, "healthcheck", "test"]
             | ["configs" | "secrets", _, "content"]
     )
+}
+
+/// True if the value of this node stays secret. Of a build, that is its output; the image is not ours to change.
+fn keeps_value_secret(path: &[&str], node: &DocumentNode) -> bool {
+    match path {
+        ["services", _, "user"] => {
+            scalar_text(node).is_some_and(|user| may_refer_to_setting(USER_PATH, user))
+        }
+        ["services", _, "build", "args" | "labels" | "dockerfile_inline", ..] => true,
+        _ => (0..=path.len()).any(|end| is_kept_secret(&path[..end])),
+    }
+}
+
+/// Says that a key shows the values of its variables, and what to do instead if a password is likely there.
+fn describe_shown_key(path: &[&str]) -> String {
+    let inner = if let ["services", _, inner @ ..] = path { inner } else { path };
+    let advice = match inner {
+        [EXTENSION, "snapshot", ..] => " (let its shell read a password from the container's environment)",
+        [EXTENSION, "caddy"] => " (for a password of visitors, use basic_auth)",
+        _ => "",
+    };
+    let key = inner[..inner.len().min(if inner.first() == Some(&EXTENSION) { 2 } else { 1 })].join(".");
+    format!("the cluster has to read {key}{advice}, so the values of these variables are not kept secret")
 }
 
 /// The keys in which nobody expects a value to stay secret.
@@ -113,6 +138,18 @@ impl VariableSources {
         self.written.get(&place)
     }
 
+    /// The values that files of variables have put into a field and all that it contains.
+    pub fn collect_values(&self, field: &Field<'_>, values: &mut SecretValues) {
+        values.extend(
+            self.find_written(field.position()).into_iter().flat_map(|it| it.values.expose().clone()),
+        );
+        let items =
+            if field.is_list() { field.parse_list(usize::MAX).unwrap_or_default() } else { Vec::new() };
+        for inner in items.into_iter().chain(field.entries().into_iter().map(|(_, inner)| inner)) {
+            self.collect_values(&inner, values);
+        }
+    }
+
     /// The files whose variables the value at this position refers to.
     pub fn list_files(&self, place: TextPosition) -> impl Iterator<Item = &str> {
         self.inserted.get(&place).into_iter().flat_map(|files| files.values().map(String::as_str))
@@ -168,8 +205,10 @@ impl VariableSources {
                 let path = scalar_text(find_child(item, "path").unwrap_or(item));
                 self.env_files.extend(path.and_then(|path| context.resolve_path(&at, path)));
             }
-            let variables = find_child(&service.node, "environment").map(list_entries).unwrap_or_default();
-            for variable in variables.iter().filter(|variable| variable.node.value == DocumentValue::Null) {
+            let arguments = find_child(&service.node, "build").and_then(|build| find_child(build, "args"));
+            let variables = find_child(&service.node, "environment").into_iter().chain(arguments);
+            for variable in variables.flat_map(list_entries).filter(|it| it.node.value == DocumentValue::Null)
+            {
                 self.record_name(context, variable.node.place, &variable.key, scope);
             }
         }
@@ -183,16 +222,13 @@ impl VariableSources {
             return;
         }
         let at = SourceKey::at_line(node.place.line, key);
-        let is_secret = (0..=path.len()).any(|end| is_kept_secret(&path[..end]));
-        if !is_secret && let Some(written) = self.find_written(node.place) {
+        if !keeps_value_secret(path, node)
+            && let Some(written) = self.find_written(node.place)
+        {
             let names = written.values.expose().keys();
             context.shown_variables.borrow_mut().extend(names.clone().cloned());
             for name in names.filter(|_| context.options.has_inserted_values() && !is_plainly_shown(path)) {
-                context.note_about(
-                    &at,
-                    "in this key, the values of these variables are not kept secret",
-                    name,
-                );
+                context.note_about(&at, describe_shown_key(path), name);
             }
         }
         if let ["services", _, key, ..] = path

@@ -1,10 +1,9 @@
 //! Compose's `${...}` references and `.env` files. A node's own reader of `.env` files deliberately differs: it leaves
 //! `$NAME` alone, and knows no variables from outside the file.
 
-use quorate_model::env_file::Variables;
+use quorate_model::env_file::{Variables, is_storable_name};
 use quorate_model::spec::escape_references;
 
-use crate::configs::is_storable_name;
 use crate::context::{ImportContext, Remark, SourceKey, USE_COMMAND_LINE};
 use crate::input::{ImportOptions, InputFile};
 
@@ -265,8 +264,17 @@ pub(super) fn parse_statement<'t>(
     let (left, right) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
     let name = match Vec::from_iter(left.split_whitespace())[..] {
         [name] | ["export", name] if is_storable_name(name) => name,
+        _ if left.starts_with('\u{feff}') => {
+            let message = "the line begins with an invisible byte order mark, probably of a second file";
+            return values.context.fail(values.at, message, "remove it");
+        }
         _ => return values.context.fail(values.at, "the line sets no variable", "write NAME=value"),
     };
+    // The name is left out, because it may be a part of a value.
+    if !right.starts_with(['=', ':']) && values.find(name).is_none() {
+        let message = "the line has no = and sets nothing; if it continues the value above, put that whole value in quotes";
+        values.context.note(values.at, message);
+    }
     let at = SourceKey::at_line(values.at.place.line, name);
     let values = &Interpolation { at: &at, ..*values };
     let (value, rest) = match right.strip_prefix(['=', ':']) {
@@ -291,12 +299,32 @@ fn parse_value<'t>(values: &Interpolation<'_>, text: &'t str) -> Option<(String,
                 chars = rest.chars();
             }
             '\\' => value.extend(chars.next().map(|escaped| unescape(escaped, quote))),
-            '"' if c == quote => return Some((values.expand(&value)?, chars.as_str())),
-            '\'' if c == quote => return Some((value, chars.as_str())),
+            '"' if c == quote => {
+                return Some((values.expand(&value)?, check_line_end(values, chars.as_str())?));
+            }
+            '\'' if c == quote => return Some((value, check_line_end(values, chars.as_str())?)),
             _ => value.push(c),
         }
     }
     values.context.fail(values.at, "a quote is not closed", "close it")
+}
+
+/// Compose reads the text after a closing quote as the next statement, which is rarely what was meant.
+fn check_line_end<'t>(values: &Interpolation<'_>, rest: &'t str) -> Option<&'t str> {
+    const REMEDY: &str = "if that quote belongs to the value, write a \\ before it";
+    let tail = split_line(rest).0.trim();
+    if tail.is_empty() || tail.starts_with('#') {
+        return Some(rest);
+    }
+    let (name, _) = tail.split_once(['=', ':']).unwrap_or((tail, ""));
+    if !is_storable_name(name.strip_prefix("export ").unwrap_or(name).trim()) {
+        return values.context.fail(values.at, "text follows the quote that ends the value", REMEDY);
+    }
+    values.context.note(
+        values.at,
+        format!("as in Compose, the value ends at its second quote, before the line does; {REMEDY}"),
+    );
+    Some(rest)
 }
 
 /// Reads what follows `\0`. Unless that is a byte in three octal digits, Compose drops only the zero.

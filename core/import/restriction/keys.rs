@@ -4,12 +4,13 @@ use quorate_model::env_file::Variables;
 use quorate_model::ids::ServiceName;
 use quorate_model::spec::{
     ConfigUse, ContainerOptions, ContainerWorkload, HealthPolicy, HealthProbe, NO_NEW_PRIVILEGES, Relations,
-    Resources, ServiceAssets, ServiceSpec, SpecDefaults, StackSpec, StackVolume, StatePolicy, Volume,
-    Workload, escape_references, parse_service,
+    Resources, ServiceAssets, ServiceSpec, SpecDefaults, StackSpec, StackVolume, StatePolicy, USER_PATH,
+    Volume, Workload, escape_references, parse_service,
 };
 
 use super::host_access::{find_host_access, list_mounts};
 use super::scope::ProjectScope;
+use crate::compose::LABELS_PATH;
 use crate::draft::ServiceDraft;
 use crate::origins::VolumeSource;
 
@@ -113,34 +114,38 @@ impl ServiceChange<'_> {
             .all(|port| port.host == 0 && listen.is_some_and(|listen| listen.closes(port, &[])));
         let mut keys = compare! {
             ContainerWorkload, old, new;
-            free: image pull command entrypoint environment working_dir limits labels;
+            free: image pull command entrypoint environment working_dir limits labels user;
             fixed:
                 engine "executor",
-                user "spec.user" unless new.mounts.is_empty(),
                 ports "spec.ports" unless self.is_new && is_only_exposed,
                 mounts "spec.mounts",
                 network "spec.network" unless self.is_new && new.network.as_deref() == Some("none"),
         };
-        keys.extend((!self.keeps_labels(&old.labels, &new.labels)).then_some("spec.labels"));
+        let [old_user, new_user] = [old, new].map(|container| {
+            Variables::from_iter(container.user.clone().map(|user| (USER_PATH.to_owned(), user)))
+        });
+        let may_set_user = new.mounts.is_empty() || self.keeps_texts(USER_PATH, &old_user, &new_user);
+        keys.extend((!may_set_user).then_some(USER_PATH));
+        keys.extend((!self.keeps_texts(LABELS_PATH, &old.labels, &new.labels)).then_some(LABELS_PATH));
         keys
     }
 
     /// Equal references are not enough, because the archive may bring the file that has their values.
-    fn keeps_labels(&self, old: &Variables, new: &Variables) -> bool {
-        let inserted = self.scope.context.inserted_labels.borrow();
+    fn keeps_texts(&self, path: &'static str, old: &Variables, new: &Variables) -> bool {
+        let inserted = self.scope.context.inserted_texts.borrow();
         let is_unchanged =
             |config: &ConfigUse| self.scope.restriction.unchanged_configs.contains(config.name.as_str());
-        match (self.old.has_inserted_values(), inserted.get(self.new.name.as_str())) {
+        match (self.old.has_inserted_values(), inserted.get(&(self.new.name.to_string(), path))) {
             (false, None) => old == new,
-            (false, Some(labels)) => *old == labels.filled,
+            (false, Some(texts)) => *old == texts.filled,
             (true, None) => {
                 *old == new
                     .iter()
                     .map(|(name, text)| (name.clone(), escape_references(text)))
                     .collect::<Variables>()
             }
-            (true, Some(labels)) => {
-                old == new && (labels.are_stored || self.new.list_value_configs().all(is_unchanged))
+            (true, Some(texts)) => {
+                old == new && (texts.are_stored || self.new.list_value_configs().all(is_unchanged))
             }
         }
     }

@@ -14,6 +14,20 @@ use crate::document::decode_text;
 /// Variables by name.
 pub type Variables = BTreeMap<String, String>;
 
+/// Writes a line from which a node reads exactly this value.
+pub fn write_assignment(name: &str, value: &str) -> String {
+    if !value.contains(['\'', '\\', '\r']) {
+        return format!("{name}='{value}'\n");
+    }
+    let escaped = value.replace('\\', r"\\").replace('"', "\\\"").replace('$', r"\$").replace('\r', r"\r");
+    format!("{name}=\"{escaped}\"\n")
+}
+
+/// True if a file of variables can set this name.
+pub fn is_storable_name(name: &str) -> bool {
+    !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "_.-[]".contains(c))
+}
+
 /// The rules by which one version of a configuration is read. They are stored with the version, so that an upgrade
 /// changes no password. The first two variants have the encoding of the `Option<String>` that release 0.6 stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

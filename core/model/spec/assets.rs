@@ -95,6 +95,11 @@ impl ConfigUse {
         }
     }
 
+    /// One version of a secret that a project's deploy would have made: a file, or else the values of references.
+    pub fn of_project(name: AssetName, version: u64, path: Option<String>) -> Self {
+        Self { version, is_inserted: path.is_none(), path, ..Self::new_file(name, "", OnChange::Rollout) }
+    }
+
     /// True if the content is a stored configuration.
     pub fn is_stored(&self) -> bool {
         self.text.is_none()
@@ -158,13 +163,22 @@ impl ServiceAssets {
     }
 }
 
+/// True if the service has a configuration `as: values`. Its container is parsed before its configurations.
+pub(super) fn names_values(service: &Fields<'_>) -> bool {
+    let Some(YamlValue::List(items)) = service.get("configs").map(|field| field.to_yaml_value()) else {
+        return false;
+    };
+    let form = ("as".to_owned(), yaml_text("values"));
+    items.iter().any(|item| matches!(item, YamlValue::Map(pairs) if pairs.contains(&form)))
+}
+
 #[rustfmt::skip]
 pub(super) const KEYS: &[KeyDoc] = &[
     key("artifact", "NAME or NAME@VERSION", "none", "artifact: shop@1.4.2", "Artifact uploaded with `quorate publish`. The program runs in an unpacked copy. The default version is the newest at the time of the deploy").rank(25),
     key("configs", "list", "none", "configs: [shop.yaml, {name: passwords, as: env}]", "Configurations stored with `quorate config put`, which instances receive as files or environment variables").rank(26),
     key("configs.name", "name", "required", "name: shop.yaml", "Name of the configuration"),
     key("configs.version", "number", "the newest", "version: 3", "Version to deploy"),
-    key("configs.as", "file, env, folder or values", "`file`", "as: env", "Provides the configuration as a file (file), turns its NAME=value lines into environment variables (env), unpacks a stored folder for a container (folder), or inserts its values where a container's command, variables, labels or health check have ${NAME} (values)"),
+    key("configs.as", "file, env, folder or values", "`file`", "as: env", "Provides the configuration as a file (file), turns its NAME=value lines into environment variables (env), unpacks a stored folder for a container (folder), or inserts its values where a container's command, variables, labels, health check, user or working directory have ${NAME} (values)"),
     key("configs.executable", "true or false", "false", "executable: true", "Makes the file executable"),
     key("configs.path", "path", "its name", "path: conf/shop.yaml", "Where to write the file: relative to the unpacked artifact, or to the instance's folder if there is no artifact. For a container, use an absolute path"),
     key("configs.on_change", "rollout, signal, rewrite or nothing", "`rollout`; with a version, `nothing`", "on_change: signal", "Action when a new version is stored: replace the instances (rollout), update the file (rewrite), update the file and send a signal (signal), or nothing"),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::container_options::parse_options;
-use super::field_values::{VariableNames, is_account_name, is_default, is_engine_name, parse_absolute_path};
+use super::field_values::{VariableNames, check_user, is_default, is_engine_name, parse_absolute_path};
 use super::image::{self, check_image_name};
 use super::mounts::parse_mounts;
 use super::ports::{mapping_yaml, parse_ports};
@@ -15,7 +15,7 @@ use super::{
     ContainerEngine, ContainerOptions, ContainerWorkload, Mount, PullPolicy, ResourceLimits, Workload,
 };
 use crate::document::{
-    Field, Fields, KeyDoc, TextPair, YamlMapBuilder, key, quote_shortened, yaml_choice, yaml_text,
+    Field, Fields, KeyDoc, TextPair, YamlMapBuilder, YamlValue, key, quote_shortened, yaml_choice, yaml_text,
     yaml_text_map,
 };
 use crate::units::MemoryMib;
@@ -25,8 +25,6 @@ const PULL_NAMES: [(&str, PullPolicy); 3] =
 const MAX_LABELS: usize = 256;
 const MAX_LABEL_KEY_BYTES: usize = 256;
 const MAX_LABEL_BYTES: usize = 4_096;
-/// The largest uid or gid that engines accept.
-const MAX_ACCOUNT: u32 = i32::MAX as u32;
 /// Docker refuses to create a container with less memory.
 const MIN_DOCKER_MEMORY: MemoryMib = MemoryMib(6);
 /// The prefix of the labels by which Quorate recognizes its own containers.
@@ -49,6 +47,12 @@ pub(super) fn parse_container(
     map: &Fields<'_>,
     engine: ContainerEngine,
 ) -> Option<(Workload, ContainerOptions)> {
+    let has_values = super::assets::names_values(map);
+    // The node checks such a value once it has inserted it.
+    let read_referring = |field: &Field<'_>| match field.to_yaml_value() {
+        YamlValue::Text(text) if has_values && text.contains("${") => Some(text),
+        _ => None,
+    };
     // Both engines have the same keys.
     let map = parse_spec_fields(map, "docker", "write spec: {image: nginx:1.27}")?;
     let image = map
@@ -58,13 +62,12 @@ pub(super) fn parse_container(
     let command = map.get("command").map_or(Some(Vec::new()), |field| parse_image_override(&field));
     let entrypoint = map.get("entrypoint").map_or(Some(Vec::new()), |field| parse_image_override(&field));
     let environment = parse_environment(&map, VariableNames::Any);
-    let working_dir = parse_optional(map.get("working_dir"), |field| parse_absolute_path(&field));
+    let working_dir = parse_optional(map.get("working_dir"), |field| {
+        read_referring(&field).or_else(|| parse_absolute_path(&field))
+    });
     let user = parse_optional(map.get("user"), |field| {
-        field.parse_with(
-            128,
-            "write a name or number of the image's own, such as app, 1000 or 1000:1000",
-            check_user,
-        )
+        let remedy = "write a name or number of the image's own, such as app, 1000 or 1000:1000";
+        read_referring(&field).or_else(|| field.parse_with(128, remedy, check_user))
     });
     let network = parse_optional(map.get("network"), |field| {
         field.parse_with(256, "name a network of the engine, or group, host, none or bridge", check_network)
@@ -142,19 +145,6 @@ fn parse_image_override(field: &Field<'_>) -> Option<Vec<String>> {
             .report_error("the list is empty", "name a program, or remove the key to keep the image's own");
     }
     parse_command(field)
-}
-
-/// Accepts `NAME` or `NUMBER`, optionally followed by `:GROUP`.
-fn check_user(text: &str) -> Result<String, String> {
-    let good = |part: &str| {
-        let number = part.bytes().all(|b| b.is_ascii_digit());
-        is_account_name(part) && (!number || part.parse::<u32>().is_ok_and(|number| number <= MAX_ACCOUNT))
-    };
-    match text.split_once(':') {
-        None if good(text) => Ok(text.to_owned()),
-        Some((account, group)) if good(account) && good(group) => Ok(text.to_owned()),
-        _ => Err(format!("{} is not an account", quote_shortened(text))),
-    }
 }
 
 fn check_network(text: &str) -> Result<String, String> {

@@ -224,6 +224,21 @@ pub(super) fn normalize_absolute_path(path: &str) -> Result<String, String> {
     Ok(format!("/{}", parts.join("/")))
 }
 
+/// Accepts `NAME` or `NUMBER`, optionally followed by `:GROUP`.
+pub(super) fn check_user(text: &str) -> Result<String, String> {
+    // The largest uid or gid that engines accept.
+    const MAX_ACCOUNT: u32 = i32::MAX as u32;
+    let good = |part: &str| {
+        let number = part.bytes().all(|b| b.is_ascii_digit());
+        is_account_name(part) && (!number || part.parse::<u32>().is_ok_and(|number| number <= MAX_ACCOUNT))
+    };
+    match text.split_once(':') {
+        None if good(text) => Ok(text.to_owned()),
+        Some((account, group)) if good(account) && good(group) => Ok(text.to_owned()),
+        _ => Err(format!("{} is not an account", quote_shortened(text))),
+    }
+}
+
 /// True if engines accept this name for a volume or network.
 pub(super) fn is_engine_name(name: &str) -> bool {
     name.len() <= 255

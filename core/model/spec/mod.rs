@@ -78,11 +78,15 @@ pub use cluster_facts::ClusterFacts;
 pub use command_words::split_words;
 pub(crate) use container_options::check_capability;
 pub use container_options::{ContainerOptions, NO_NEW_PRIVILEGES, Volume};
+pub use earlier_values::{OpenedSecret, SeparatedValues, ValueModel};
 pub use front_keys::{extract_certificates, parse_acme_directory, parse_acme_email, parse_trusted_proxy};
 pub(crate) use health::parse_header;
 pub use health::{DEFAULT_MIN_UPTIME, HealthCheck, HealthPolicy, HealthProbe, HttpOptions};
 pub use hooks::{Hook, HookStep, Hooks};
-pub use inserted_values::{SPLIT_MARK, SecretValues, escape_references, has_references, write_reference};
+pub use inserted_values::{
+    ContainerTexts, SPLIT_MARK, SecretValues, TELLING_CHARS, USER_PATH, WORKING_DIR_PATH, escape_references,
+    has_references, may_refer_to_setting, write_reference,
+};
 pub use job::JobPolicy;
 pub use keeper_form::{lift_into_stack, lower_to_keepers};
 pub use keys::SERVICE_KEYS;

@@ -112,6 +112,8 @@ impl OperatorCommand {
             | Command::RecordRunEnd { .. }
             | Command::ConfirmSecret { .. }
             | Command::AdvanceClusterBackup(_)
+            | Command::SeparateValues(..)
+            | Command::ReserveVariables(_)
             | Command::RecordBackup { .. }
             | Command::RecordIncident(_)
             | Command::TrackIncident(_)

@@ -140,8 +140,18 @@ impl EntryApplier<'_> {
         {
             self.state.configs.remove(&(name.clone(), old));
         }
-        check_room("configurations", self.state.configs.values().map(|version| version.content.bytes.len()))?;
+        self.check_room_for_configs()?;
         Ok(Reply::Each(replies))
+    }
+
+    pub(super) fn check_room_for_configs(&self) -> Result<(), Rejection> {
+        check_room("configurations", self.state.configs.values().map(|version| version.content.bytes.len()))
+    }
+
+    pub(super) fn reserve_variables(&mut self, name: &AssetName) -> CommandResult {
+        self.state.configs.find_version(name, 0).ok_or_else(|| not_found("configuration", name))?;
+        self.state.reserved_variables.insert(name.clone(), self.state.revision);
+        Ok(Reply::Accepted)
     }
 
     /// Updates the older versions in use too, so that during a rollout old instances also get the rewritten file, and a
@@ -238,6 +248,7 @@ impl EntryApplier<'_> {
         for (number, _) in self.state.configs.clone().versions_of(name) {
             self.state.configs.remove(&(name.clone(), number));
         }
+        self.state.reserved_variables.remove(name);
         self.emit_note("config", name, Severity::Ok, "deleted".to_owned());
         self.finish_deletion(name)
     }

@@ -56,7 +56,7 @@ impl EntryApplier<'_> {
             let recorded_data = self.state.records_data();
             let kept_disks = self.state.level >= FeatureLevel::V0_12;
             if level >= FeatureLevel::V0_14 && self.state.level < FeatureLevel::V0_14 {
-                self.record_plain_services();
+                self.record_plain_texts();
             }
             self.state.level = level;
             if self.state.records_data() && !recorded_data {

@@ -326,6 +326,10 @@ impl EntryApplier<'_> {
             }
             Command::ChangeSession(change) => self.change_session(change),
             Command::ChangeAsset(name, change) => self.change_asset(name, change),
+            Command::SeparateValues(service, versions) => {
+                self.all_or_nothing(|entry, _| entry.separate_values(service, versions))
+            }
+            Command::ReserveVariables(name) => self.reserve_variables(name),
             Command::ChangeDelegation(step) => self.change_delegation(step),
             Command::DeployWithData { specs, data } => self.deploy_with_data(specs, data),
             Command::DeployRelease { specs, order } => self.deploy_release(specs, order),
@@ -380,6 +384,8 @@ impl EntryApplier<'_> {
             | Command::AdvanceRelease { .. }
             | Command::ChangeSession(_)
             | Command::ChangeAsset(..)
+            | Command::SeparateValues(..)
+            | Command::ReserveVariables(_)
             | Command::ChangeDelegation(_)
             | Command::ChangePatience(_)
             | Command::AdvanceClusterBackup(_)

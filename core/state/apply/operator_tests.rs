@@ -155,23 +155,25 @@ fn an_operator_releases_a_stack_whose_backups_stay_unchanged() {
     assert!(!may(&cluster, "one", "two"));
 }
 
+fn put(name: &str) -> Command {
+    let sealed_by = Some(quorate_model::asset::Digest([1; 32]));
+    let body = Arc::new(ConfigBody { bytes: vec![1], sealed_by, env_syntax: EnvSyntax::Literal });
+    Command::ChangeAsset(
+        name.parse().unwrap(),
+        AssetChange::PutConfig { body, replaces: None, is_held: false },
+    )
+}
+
+fn deploy(cluster: &Cluster, text: &str, is_admin: bool) -> Command {
+    let mut spec = parse_service(text, &SpecDefaults::default()).unwrap();
+    cluster.state.mark_restricted(&mut spec, is_admin);
+    Command::Deploy { spec: Arc::new(spec) }
+}
+
 #[test]
 fn the_variables_of_a_reserved_project_are_reserved_too() {
     let mut cluster = Cluster::of(&["n1"]);
     allow(&mut cluster, "n1", "app");
-    let put = |name: &str| {
-        let sealed_by = Some(quorate_model::asset::Digest([1; 32]));
-        let body = Arc::new(ConfigBody { bytes: vec![1], sealed_by, env_syntax: EnvSyntax::Literal });
-        Command::ChangeAsset(
-            name.parse().unwrap(),
-            AssetChange::PutConfig { body, replaces: None, is_held: false },
-        )
-    };
-    let deploy = |cluster: &Cluster, text: &str, is_admin: bool| {
-        let mut spec = parse_service(text, &SpecDefaults::default()).unwrap();
-        cluster.state.mark_restricted(&mut spec, is_admin);
-        Command::Deploy { spec: Arc::new(spec) }
-    };
     for (project, user) in [("shop", "root"), ("blog", "app")] {
         let name = format!("{project}.env");
         cluster.ok(put(&name));
@@ -183,4 +185,27 @@ fn the_variables_of_a_reserved_project_are_reserved_too() {
             assert_eq!(cluster.state.check_operator_command(&command).is_ok(), user == "app", "{command:?}");
         }
     }
+}
+
+#[test]
+fn an_admins_variables_are_reserved_before_their_project_is_deployed() {
+    let mut cluster = Cluster::of(&["n1"]);
+    allow(&mut cluster, "n1", "app");
+    let reader = "name: reader\nspec: {command: [run], user: app}\nconfigs: [shop.env]";
+    let member = "name: shop-web\ngroup: shop\nspec: {command: [run], user: app}";
+    let delete = Command::ChangeAsset("shop.env".parse().unwrap(), AssetChange::DeleteConfig);
+    let list_allowed = |cluster: &Cluster| {
+        let commands = [put("shop.env"), delete.clone(), deploy(cluster, reader, false)];
+        commands.map(|command| cluster.state.check_operator_command(&command).is_ok())
+    };
+    cluster.ok(put("shop.env"));
+    assert_eq!(list_allowed(&cluster), [true; 3], "an operator may have stored it");
+    cluster.ok(Command::ReserveVariables("shop.env".parse().unwrap()));
+    assert_eq!(list_allowed(&cluster), [false; 3]);
+    cluster.ok(deploy(&cluster, member, false));
+    assert_eq!(list_allowed(&cluster), [false; 3], "an operator has only taken the project's name");
+    cluster.ok(deploy(&cluster, &member.replace("[run]", "[serve]"), true));
+    assert_eq!(list_allowed(&cluster), [true; 3]);
+    cluster.ok(delete.clone());
+    assert!(cluster.state.reserved_variables.is_empty());
 }

@@ -2,6 +2,7 @@
 
 use quorate_formats::sentences::describe_request;
 use quorate_model::ids::{GroupName, SlotId};
+use quorate_model::level::FeatureLevel;
 
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::ReleaseOrder;
@@ -32,7 +33,14 @@ impl EntryApplier<'_> {
                     ..ReleaseOrder::new(project.clone())
                 };
                 let store = |entry: &mut Self| entry.restore_members(&rollback, &because);
-                entry.begin_release(&order, Some(number), rollback.members.clone(), store)
+                let reply = entry.begin_release(&order, Some(number), rollback.members.clone(), store)?;
+                let newest = entry.state.releases_of(project).next().map(|(newest, _)| newest);
+                let is_recorded =
+                    values == RollbackValues::Earlier && entry.state.level >= FeatureLevel::V0_14;
+                if let Some(newest) = newest.filter(|_| is_recorded) {
+                    entry.state.value_rollbacks.insert((project.clone(), newest), entry.state.revision);
+                }
+                Ok(reply)
             }),
             RollbackKind::Restore(_) | RollbackKind::AlreadyBack(_) => Ok(Reply::Unchanged),
         }

@@ -268,9 +268,14 @@ impl EntryApplier<'_> {
             let alike =
                 self.state.releases_of(project).filter(|(_, it)| (it.fate == ReleaseFate::Done) == is_done);
             for number in Vec::from_iter(alike.skip(limits::VERSIONS).map(|(number, _)| number)) {
-                self.state.releases.remove(&(project.clone(), number));
+                self.forget_release(project, number);
             }
         }
+    }
+
+    fn forget_release(&mut self, project: &GroupName, number: u64) {
+        self.state.releases.remove(&(project.clone(), number));
+        self.state.value_rollbacks.remove(&(project.clone(), number));
     }
 
     /// Follows the removal of a service. The releases go with the last service of their project.
@@ -282,9 +287,10 @@ impl EntryApplier<'_> {
             return;
         }
         for number in numbers {
-            self.state.releases.remove(&(project.clone(), number));
+            self.forget_release(project, number);
         }
         self.state.candidates.remove(project);
+        self.remove_earlier_values(project);
     }
 }
 

@@ -336,7 +336,7 @@ impl EntryApplier<'_> {
             return self.roll_back_project(&project, to.map(|number| number.0), values);
         }
         if self.state.find_stack_spec(name).is_some() {
-            return self.roll_back_stack(name, to);
+            return self.roll_back_stack(name, to, values);
         }
         self.restore_with_values(name, to, values, &describe_request(&self.requester_name()))
     }

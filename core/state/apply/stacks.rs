@@ -209,7 +209,12 @@ impl EntryApplier<'_> {
     }
 
     /// Takes back the services that the stack's latest deploy replaced, if the stack has no releases yet.
-    pub(super) fn roll_back_stack(&mut self, owner: &ServiceName, to: Option<Version>) -> CommandResult {
+    pub(super) fn roll_back_stack(
+        &mut self,
+        owner: &ServiceName,
+        to: Option<Version>,
+        values: RollbackValues,
+    ) -> CommandResult {
         let stack = owner.stack_name();
         let remedy = "roll one of its services back with --to, or deploy the earlier file";
         let mut replaced = self.require_stack(owner)?.replaced.clone();
@@ -227,7 +232,7 @@ impl EntryApplier<'_> {
         }
         self.all_or_nothing(|entry, _| {
             for (name, version) in &replaced {
-                entry.roll_back_on_request(name, Some(*version), RollbackValues::Earlier)?;
+                entry.roll_back_on_request(name, Some(*version), values)?;
             }
             entry.state.stacks.update(owner, |record| record.replaced.clear());
             Ok(Reply::Accepted)

@@ -6,7 +6,10 @@ use quorate_model::asset::{ConfigBody, Package};
 use quorate_model::env_file::EnvSyntax;
 use quorate_model::ids::AssetName;
 use quorate_model::level::FeatureLevel;
+use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
+
+use crate::ReferringForm;
 
 /// A change to a configuration or an artifact.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +28,17 @@ pub enum AssetChange {
     Publish(Arc<Package>),
     /// Deletes this version of the artifact, or all versions.
     DeleteArtifact(Option<String>),
+}
+
+/// What a model has shown about the versions of a service that have certain plain texts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SeparatedVersion {
+    /// The digest of those texts.
+    pub digest: u64,
+    /// When they were deployed.
+    pub at: WallMs,
+    /// It has no secrets if the texts have no values.
+    pub form: ReferringForm<Arc<ConfigBody>>,
 }
 
 impl AssetChange {

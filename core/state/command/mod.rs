@@ -19,7 +19,7 @@ mod table;
 
 use std::sync::Arc;
 
-pub use assets::AssetChange;
+pub use assets::{AssetChange, SeparatedVersion};
 pub use cluster_backup::{BackupSetting, ClusterBackupStep};
 pub use data::{DataChange, ExistingData};
 pub use delegation::{DelegationAction, DelegationStep};
@@ -407,6 +407,10 @@ pub enum Command {
         service: ServiceName,
         to: Option<Version>,
     },
+    /// Moves the plain values in the earlier versions of a service into secrets.
+    SeparateValues(ServiceName, Vec<SeparatedVersion>),
+    /// Records that an admin has stored this secret `PROJECT.env`.
+    ReserveVariables(AssetName),
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

@@ -214,6 +214,7 @@ impl Command {
                 asked(change.required_level(), Service(service), change.to_command_line(service))
             }
             Self::Rebalance(step) => asked(Level::V0_7, Nothing, step.to_command_line()),
+            Self::SeparateValues(..) | Self::ReserveVariables(_) => recorded(Level::V0_14),
             Self::ChangeAsset(name, change) => {
                 let influence = match change {
                     AssetChange::PutConfig { .. } | AssetChange::DeleteConfig => Influence::Config(name),

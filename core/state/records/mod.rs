@@ -16,6 +16,7 @@ pub(crate) mod operations;
 pub(crate) mod part_scope;
 pub(crate) mod patience;
 pub(crate) mod placement;
+pub(crate) mod plain_texts;
 pub(crate) mod primaries;
 pub(crate) mod recovery;
 pub(crate) mod releases;

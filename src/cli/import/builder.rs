@@ -7,7 +7,8 @@ use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 use quorate_host::subprocess::find_program;
-use quorate_import::{BuildNetwork, BuildRecipe, Dockerfile};
+use quorate_import::{BuildNetwork, BuildRecipe, Dockerfile, MIN_HIDDEN_CHARS};
+use quorate_model::spec::SecretValues;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
@@ -106,6 +107,7 @@ impl ImageBuilder {
     pub(super) async fn build(
         &self,
         recipe: &BuildRecipe,
+        secret_values: &SecretValues,
         tag: &str,
         is_trusted: bool,
     ) -> anyhow::Result<()> {
@@ -164,8 +166,8 @@ impl ImageBuilder {
         let cache = BuildCacheWatch::begin(self.program, self.kind == BuilderKind::BuildKit).await;
         let mut child = command.arg(&recipe.context).spawn()?;
         futures::future::join(
-            show_output(child.stdout.take(), &cache),
-            show_output(child.stderr.take(), &cache),
+            show_output(child.stdout.take(), secret_values, &cache),
+            show_output(child.stderr.take(), secret_values, &cache),
         )
         .await;
         let status = child.wait().await?;
@@ -176,11 +178,17 @@ impl ImageBuilder {
 }
 
 /// Both streams go to stderr, because stdout may be JSON.
-async fn show_output(stream: Option<impl AsyncRead + Unpin>, cache: &BuildCacheWatch) {
+async fn show_output(
+    stream: Option<impl AsyncRead + Unpin>,
+    secret_values: &SecretValues,
+    cache: &BuildCacheWatch,
+) {
     let Some(mut reader) = stream.map(BufReader::new) else { return };
     let mut line = Vec::new();
     while (&mut reader).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await.is_ok_and(|count| count > 0) {
-        print_note(&strip_styles(&String::from_utf8_lossy(&line)));
+        let mut shown = strip_styles(&String::from_utf8_lossy(&line));
+        secret_values.hide_in(&mut shown, MIN_HIDDEN_CHARS);
+        print_note(&shown);
         cache.read_output(&String::from_utf8_lossy(&line));
         line.clear();
     }

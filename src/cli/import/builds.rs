@@ -147,7 +147,7 @@ impl ProjectBuilds {
             let service = &build.request.service;
             print_note(&format!("building the image of {service}"));
             self.builder
-                .build(&build.recipe, draft, self.is_trusted)
+                .build(&build.recipe, &build.request.secret_values, draft, self.is_trusted)
                 .await
                 .with_context(|| format!("the build of {service} failed"))?;
         }

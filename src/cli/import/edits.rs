@@ -43,10 +43,28 @@ impl UneditedParts {
     }
 }
 
-fn list_compose_files(source: &ProjectSource) -> Vec<InputFile> {
+pub(super) fn list_compose_files(source: &ProjectSource) -> Vec<InputFile> {
     let read =
         |path: &String| Some(InputFile { path: path.clone(), text: source.find_text(path)?.text.clone() });
     source.compose_files.iter().filter_map(read).collect()
+}
+
+/// The options with which these files were translated.
+pub(super) fn recall_options(source: &ProjectSource, others: ImportOptions) -> ImportOptions {
+    let recorded = source.options.clone();
+    ImportOptions {
+        name: Some(source.project.clone()),
+        is_folder: recorded.is_folder,
+        is_archive: recorded.is_archive,
+        builds: if recorded.builds_all { BuildChoice::All } else { BuildChoice::Needed },
+        allows_any_node: recorded.allows_any_node,
+        folders_as_volumes: recorded.folders_as_volumes,
+        node: recorded.node,
+        profiles: recorded.profiles,
+        env_files: recorded.env_files,
+        variables: recorded.variables,
+        ..others
+    }
 }
 
 fn is_member(spec: &ServiceSpec, project: &str) -> bool {
@@ -85,20 +103,7 @@ impl TranslationArgs {
     }
 
     fn take_edit(&self, edit: Box<ProjectEdit>) -> Result<ForeignFiles, ApiError> {
-        let recorded = edit.edited.options.clone();
-        let options = Box::new(ImportOptions {
-            name: Some(edit.edited.project.clone()),
-            is_folder: recorded.is_folder,
-            is_archive: recorded.is_archive,
-            builds: if recorded.builds_all { BuildChoice::All } else { BuildChoice::Needed },
-            allows_any_node: recorded.allows_any_node,
-            folders_as_volumes: recorded.folders_as_volumes,
-            node: recorded.node,
-            profiles: recorded.profiles,
-            env_files: recorded.env_files,
-            variables: recorded.variables,
-            ..self.to_options()?
-        });
+        let options = Box::new(recall_options(&edit.edited, self.to_options()?));
         let files = list_compose_files(&edit.edited);
         Ok(ForeignFiles { edit: Some(edit), ..ForeignFiles::new(ForeignFormat::Compose, files, options) })
     }
@@ -109,11 +114,6 @@ impl ForeignFiles {
     pub(super) fn find_edited_node(&self, view: &ClusterView) -> Option<String> {
         let project = &self.edit.as_ref()?.released.project;
         view.list_specs().filter(|spec| is_member(spec, project)).find_map(find_pinned_node)
-    }
-
-    /// The newest release at the time when an edit of the command line began.
-    pub(crate) fn find_edited_release(&self) -> Option<u64> {
-        self.edit.as_ref()?.newest_release
     }
 
     /// Takes the builds, files and folders that an edit leaves alone out of the deploy.
@@ -305,13 +305,8 @@ mod tests {
         let released = ProjectSource { project: "shop".to_owned(), ..*first.source.unwrap() };
         let edited = released.with_edit(folder.path().join(name).to_str().unwrap(), text);
         drop(folder);
-        let mut second = args.take_edit(Box::new(ProjectEdit {
-            released,
-            edited,
-            stored_variables: None,
-            newest_release: None,
-            commit: None,
-        }))?;
+        let mut second =
+            args.take_edit(Box::new(ProjectEdit { released, edited, stored_variables: None, commit: None }))?;
         second.options.deployed = deployed.services;
         let mut imported = second.translate("n1".to_owned())?.0;
         let kept = second.keep_unedited(&mut imported)?;
@@ -378,13 +373,8 @@ mod tests {
         let released = ProjectSource { project: "shop".to_owned(), ..*first.source.unwrap() };
         let edit = |text: &str| {
             let edited = released.with_edit(variables.to_str().unwrap(), text);
-            let edit = ProjectEdit {
-                released: released.clone(),
-                edited,
-                stored_variables: None,
-                newest_release: None,
-                commit: None,
-            };
+            let edit =
+                ProjectEdit { released: released.clone(), edited, stored_variables: None, commit: None };
             let mut files = args.take_edit(Box::new(edit)).unwrap();
             files.options.deployed.clone_from(&deployed);
             let project = files.find_author_key().unwrap().project;

@@ -9,6 +9,7 @@ pub(crate) mod builds;
 mod compose_engine;
 mod copy_in;
 pub(crate) mod deploy;
+pub(crate) mod earlier_values;
 mod edits;
 pub(crate) mod existing_data;
 mod host;
@@ -290,6 +291,7 @@ impl TranslationArgs {
             is_archive: false,
             builds: BuildChoice::Needed,
             built_images: BTreeMap::new(),
+            refers_always: false,
             restriction: None,
         })
     }

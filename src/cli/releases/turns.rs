@@ -9,6 +9,7 @@ use quorate_state::{DeployTurnVerdict, ReleaseAhead};
 use quorate_view::InstanceState;
 
 use super::fetch::{fetch_releases, find_newest_number, find_releases, is_first_release, is_passing};
+use super::host_queue::{DeployTicket, await_earlier_deploys};
 use crate::client::ApiClient;
 use crate::fetch::fetch_selection;
 use crate::progress_line::ProgressLine;
@@ -120,6 +121,49 @@ impl DeployTurn {
         }
         let Ok(Some(list)) = find_releases(client, project).await else { return false };
         find_newest_number(&list) != self.newest || list.has_running_step
+    }
+}
+
+/// The turn of an edit of the deployed files. Those are read only after the wait, because the release ahead may fail or be
+/// rolled back meanwhile, and an edit of its files would deploy it again.
+pub(crate) struct EditTurn {
+    pub(crate) ticket: Option<DeployTicket>,
+    pub(crate) turn: DeployTurn,
+    seen: Option<(u64, u64)>,
+}
+
+/// The numbers of the newest release, and of the deployed one.
+async fn fetch_numbers(client: &mut ApiClient, project: &str) -> Result<Option<(u64, u64)>, ApiError> {
+    let read = |list: ListReleasesResponse| {
+        (find_newest_number(&list), list.candidate.map_or(list.current, |candidate| candidate.number))
+    };
+    Ok(find_releases(client, project).await?.map(read))
+}
+
+impl EditTurn {
+    pub(crate) async fn await_project(
+        client: &mut ApiClient,
+        project: &str,
+        patience: Duration,
+    ) -> Result<Self, ApiError> {
+        let until = Instant::now() + patience;
+        let ticket = await_earlier_deploys(client, project, patience).await?;
+        let turn = await_turn(client, project, until).await?;
+        Ok(Self { ticket, turn, seen: fetch_numbers(client, project).await? })
+    }
+
+    pub(crate) async fn refuse_if_overtaken(
+        &self,
+        client: &mut ApiClient,
+        project: &str,
+    ) -> Result<(), ApiError> {
+        if fetch_numbers(client, project).await? == self.seen {
+            return Ok(());
+        }
+        Err(ApiError::rejected(
+            format!("{project} was deployed or rolled back just now, so nothing was changed"),
+            "run the command again",
+        ))
     }
 }
 

@@ -161,6 +161,12 @@ pub(super) const ADVICE: &[Row] = &[
     ("secret create|add|put|set", "config put NAME -f FILE --secret", ""),
     ("create secret", "config put NAME -f FILE --secret", ""),
     ("create secret generic|tls", "config put NAME -f FILE --secret", ""),
+    (
+        "config set",
+        "config set-var PROJECT NAME",
+        "it reads the value from standard input; `config put` stores a whole file",
+    ),
+    ("config unset", "config unset-var PROJECT NAME", ""),
     ("config create|add", "config put NAME -f FILE", ""),
     ("create configmap|cm", "config put NAME -f FILE", ""),
     ("secret|config rm|remove", "config delete NAME", ""),

@@ -49,10 +49,9 @@ fn explain_start_message(message: &str, spec: &ContainerWorkload) -> String {
         "unable to find group",
         "no matching entries in group",
     ]) {
-        let user = spec.user.as_deref().unwrap_or_default();
-        return format!(
-            "spec.user: the image has no user or group {user:?}; name one of the image, or a number"
-        );
+        // Like the working directory, the user may come from a secret.
+        return "spec.user: the image has no such user or group; name one of the image, or a number"
+            .to_owned();
     }
     if has(&["port is already allocated", "address already in use", "cannot assign requested address"]) {
         let at = spec.ports.iter().position(|port| message.contains(&format!(":{}", port.host))).unwrap_or(0);
@@ -66,7 +65,8 @@ fn explain_start_message(message: &str, spec: &ContainerWorkload) -> String {
         return format!("spec.network: the engine has no network {network:?}; make it first");
     }
     if has(&["chdir to cwd", "working directory", "workdir", "mkdir cwd"]) {
-        return format!("spec.working_dir: {short}; name a folder that the image has");
+        return "spec.working_dir: the container cannot enter it; name a folder that the image has"
+            .to_owned();
     }
     if has(&[
         "bind source path does not exist",

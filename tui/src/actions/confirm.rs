@@ -152,7 +152,11 @@ pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest
                 }
                 app.show_notice(Severity::Notice, format!("asked: {what}"));
                 let id = app.register_request(RequestKind::Program, what, line);
-                requests.push(CockpitRequest::Run { id, program: Program::Quorate(words) });
+                let program = match dialog.input.clone() {
+                    Some(input) => Program::QuorateWithInput(words, input),
+                    None => Program::Quorate(words),
+                };
+                requests.push(CockpitRequest::Run { id, program });
                 continue;
             }
             ConfirmedAction::Deploy { what, order, .. } => {

@@ -11,8 +11,9 @@ use crate::actions::confirm::ask_confirmation;
 use crate::actions::primaries::describe_way_back;
 use crate::app::App;
 use crate::commands::Confirmation;
+use crate::hidden_input::HiddenInput;
 use crate::msg::{CockpitRequest, Program};
-use crate::places::command_lines::{CommandLine, Impact, find_form};
+use crate::places::command_lines::{CommandLine, Impact, SET_VARIABLE, find_form};
 use crate::places::{Place, PlaceRow};
 use crate::popup_state::dialog::{ConfirmedAction, Dialog};
 use crate::popup_state::picker::{PickedAction, Picker, PickerChoice};
@@ -111,6 +112,17 @@ pub(crate) fn run_line(app: &mut App, line: &CommandLine) -> Vec<CockpitRequest>
     if form.impact == Impact::Read {
         return show_output(app, line.to_shell_line(), Program::Quorate(line.to_words()));
     }
+    if form.words == SET_VARIABLE {
+        let kind = PromptKind::Value(line.clone(), HiddenInput::default());
+        app.popups.push(Popup::Prompt(Prompt { kind, input: TextInput::default() }));
+    } else {
+        confirm_line(app, line, None);
+    }
+    Vec::new()
+}
+
+pub(crate) fn confirm_line(app: &mut App, line: &CommandLine, input: Option<HiddenInput>) {
+    let form = line.form;
     let action = ConfirmedAction::Program {
         what: format!("{}: {}", form.help, line.arguments.join(" ")),
         shell_line: line.to_shell_line(),
@@ -131,8 +143,8 @@ pub(crate) fn run_line(app: &mut App, line: &CommandLine) -> Vec<CockpitRequest>
         (Impact::Planned, None) => "change it back in the same way".to_owned(),
         (Impact::Change | Impact::Read, None) => "none is recorded".to_owned(),
     };
+    dialog.input = input;
     ask_confirmation(app, dialog, &line.arguments, &undo);
-    Vec::new()
 }
 
 /// Runs one of the operator's own commands, with the selection in its environment.

@@ -37,6 +37,9 @@ const fn form(
     CommandForm { words, usage, act, impact, help }
 }
 
+/// The command that reads a value from its input, for which the cockpit asks.
+pub(crate) const SET_VARIABLE: &str = "config set-var";
+
 pub(crate) const FORMS: &[CommandForm] = &[
     form("artifacts", "NAME", Act::Look, Impact::Read, "show an artifact's versions or copies"),
     form("configs", "NAME", Act::Look, Impact::Read, "list a configuration's versions"),
@@ -57,6 +60,7 @@ pub(crate) const FORMS: &[CommandForm] = &[
         "delete a configuration with all its versions",
     ),
     form("config vars", "PROJECT", Act::Look, Impact::Read, "list the names of a project's variables"),
+    form(SET_VARIABLE, "PROJECT NAME", Act::ChangeServices, Impact::Planned, "set a variable of a project"),
     form(
         "config unset-var",
         "PROJECT NAME",

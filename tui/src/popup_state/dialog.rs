@@ -10,6 +10,7 @@ use quorate_state::plan_report::ChoiceAction;
 
 use crate::commands::Confirmation;
 use crate::deploy_messages::{DeployOrder, DeployRequest};
+use crate::hidden_input::HiddenInput;
 use crate::msg::{CockpitRequest, DemoAction, FenceForecast, PlanPreview};
 
 /// For how long ctrl-x confirms once the input is complete.
@@ -110,6 +111,8 @@ pub(crate) struct Dialog {
     pub board_move: Option<BoardMove>,
     /// Why the dialog cannot be confirmed, whatever is typed.
     pub refusal: Option<String>,
+    /// The standard input of the dialog's program.
+    pub input: Option<HiddenInput>,
 }
 
 impl Dialog {
@@ -136,6 +139,7 @@ impl Dialog {
             from_editor: false,
             fence: None,
             refusal: None,
+            input: None,
             plan_id: None,
             plan: None,
             board_move: None,
@@ -158,7 +162,11 @@ impl Dialog {
         let mut specs = Vec::new();
         for action in self.actions.iter().filter(|_| self.plan.is_none()) {
             if let ConfirmedAction::Program { words, has_plan: true, .. } = action {
-                return Some(CockpitRequest::PreviewProgram { id, words: words.clone() });
+                return Some(CockpitRequest::PreviewProgram {
+                    id,
+                    words: words.clone(),
+                    input: self.input.clone(),
+                });
             }
             if let ConfirmedAction::Deploy { order, .. } = action {
                 return Some(CockpitRequest::Deploy(DeployRequest::Plan { id, order: order.clone() }));

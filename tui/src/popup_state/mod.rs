@@ -11,6 +11,7 @@ use quorate_paint::input::TextInput;
 
 use crate::commands::UiCommand;
 use crate::deploy_messages::DeployInput;
+use crate::hidden_input::HiddenInput;
 use crate::location::ScreenId;
 use crate::places::command_lines::CommandLine;
 use crate::preferences::OwnCommand;
@@ -80,6 +81,8 @@ pub(crate) struct Help {
 pub(crate) enum PromptKind {
     /// The end of the last argument of a command.
     Argument(CommandLine),
+    /// The input of a command, which is never drawn.
+    Value(CommandLine, HiddenInput),
     /// Filters the focused table during typing. Esc restores the previous filter.
     Filter {
         before: String,

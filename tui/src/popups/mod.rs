@@ -72,7 +72,7 @@ pub(crate) fn paste_text(app: &mut App, text: &str) {
     let defaults = app.spec_defaults();
     match app.popups.last_mut() {
         Some(Popup::Palette(palette)) => palette.input.paste(text),
-        Some(Popup::Prompt(prompt)) => prompt.input.paste(text),
+        Some(Popup::Prompt(prompt)) => prompt::paste(prompt, text),
         Some(Popup::Dialog(dialog)) => dialog.paste(text),
         Some(Popup::Editor(editor)) => editor.paste(text, app.now_ms, &defaults),
         Some(Popup::Actions(_) | Popup::Why(_) | Popup::Help(_) | Popup::Picker(_) | Popup::Output(_))

@@ -9,7 +9,7 @@ use ratatui::layout::Rect;
 use ratatui::text::Line;
 
 use crate::actions::logs::search_logs;
-use crate::actions::places::run_line;
+use crate::actions::places::{confirm_line, run_line};
 use crate::actions::services::ask_scale;
 use crate::app::App;
 use crate::canvas::Canvas;
@@ -22,7 +22,9 @@ pub(crate) fn on_key(app: &mut App, mut prompt: Prompt, key: KeyEvent) -> Vec<Co
         KeyCode::Esc => {
             let before = match &prompt.kind {
                 PromptKind::Filter { before } | PromptKind::Search { before } => before.clone(),
-                PromptKind::Scale { .. } | PromptKind::Argument(_) => return Vec::new(),
+                PromptKind::Scale { .. } | PromptKind::Argument(_) | PromptKind::Value(..) => {
+                    return Vec::new();
+                }
             };
             prompt.input = TextInput::with_text(&before);
             apply_while_typing(app, &prompt);
@@ -30,7 +32,9 @@ pub(crate) fn on_key(app: &mut App, mut prompt: Prompt, key: KeyEvent) -> Vec<Co
         }
         KeyCode::Enter => submit_prompt(app, prompt, Chord::from(key)),
         _ => {
-            if prompt.input.type_key(key) {
+            if let PromptKind::Value(_, value) = &mut prompt.kind {
+                value.type_key(key);
+            } else if prompt.input.type_key(key) {
                 apply_while_typing(app, &prompt);
             }
             app.popups.push(Popup::Prompt(prompt));
@@ -48,6 +52,10 @@ fn submit_prompt(app: &mut App, prompt: Prompt, chord: Chord) -> Vec<CockpitRequ
                 last.push_str(prompt.input.text());
             }
             run_line(app, &line)
+        }
+        PromptKind::Value(line, value) => {
+            confirm_line(app, line, Some(value.clone()));
+            Vec::new()
         }
         PromptKind::Search { .. } => {
             let is_there =
@@ -87,7 +95,14 @@ fn apply_while_typing(app: &mut App, prompt: &Prompt) {
             app.refresh_tables();
         }
         PromptKind::Search { .. } => app.logs.search = prompt.input.text().to_owned(),
-        PromptKind::Scale { .. } | PromptKind::Argument(_) => {}
+        PromptKind::Scale { .. } | PromptKind::Argument(_) | PromptKind::Value(..) => {}
+    }
+}
+
+pub(crate) fn paste(prompt: &mut Prompt, text: &str) {
+    match &mut prompt.kind {
+        PromptKind::Value(_, value) => value.paste(text),
+        _ => prompt.input.paste(text),
     }
 }
 
@@ -112,6 +127,12 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, prompt: &Prompt) {
             quorate_paint::format::clean(&format!("{} {}", line.form.words, line.arguments.join(" "))),
             "   enter continues, esc cancels",
         ),
+        PromptKind::Value(line, value) => {
+            let name = quorate_paint::format::clean(line.arguments.get(1).map_or("", String::as_str));
+            let count = value.count_characters();
+            let label = format!("value of {name} (hidden, length {count}): ");
+            (label, "   enter continues, ctrl-u clears, esc cancels")
+        }
         PromptKind::Search { .. } => ("search: ".to_owned(), "   enter finds older, n/N repeat, esc closes"),
         PromptKind::Scale { label, .. } => (label.clone(), "   enter continues, esc cancels"),
     };

@@ -114,6 +114,27 @@ fn a_final_action_needs_the_name_and_a_value_is_never_an_option() {
 }
 
 #[test]
+fn the_value_of_a_variable_is_never_drawn_and_reaches_the_command_whole() {
+    let mut cockpit = Keys::over(fixtures::healthy(), 100, 30);
+    assert!(typed(&mut cockpit, "config set-var shop KEY=hush").screen().contains("asks for the value"));
+    assert!(!cockpit.all(&[":", "up"]).screen().contains("hush"));
+    cockpit.press("esc");
+    typed(&mut cockpit, "config set-var shop KEY").all(&["type:hushx", "backspace"]);
+    let pasted = format!("-{}\rsecond line\r", "long".repeat(200));
+    cockpit.take(Msg::Paste(pasted.clone()));
+    assert!(cockpit.screen().contains("value of KEY") && !cockpit.screen().contains("hush"));
+    cockpit.all(&["enter", "y"]);
+    assert!(!cockpit.screen().contains("hush") && !format!("{:?}", cockpit.outs).contains("hush"));
+    let Some(CockpitRequest::Run { program: Program::QuorateWithInput(words, input), .. }) =
+        cockpit.outs.last()
+    else {
+        panic!("{:?}", cockpit.outs)
+    };
+    assert!(words.join(" ").ends_with("config set-var shop KEY"), "{words:?}");
+    assert_eq!(input.expose(), format!("hush{}", pasted.trim_end().replace('\r', "\n")));
+}
+
+#[test]
 fn a_read_only_cockpit_runs_no_change_and_no_own_command() {
     let commands = vec![OwnCommand { name: "hello".into(), run: "true".into(), ..OwnCommand::default() }];
     let preferences = Preferences { commands, ..Preferences::default() };

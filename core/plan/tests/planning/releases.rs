@@ -1,5 +1,6 @@
 //! Releases of a project with a database, a migration, a web server that starts first, and a worker.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_model::asset::{ConfigBody, Digest};
@@ -8,10 +9,10 @@ use quorate_model::ids::Version;
 use quorate_model::image::WantedImage;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{Health, InstanceNote, SupplyReport, SupplyStage, Unavailable};
-use quorate_model::spec::{ExecutorKind, OnFailure, SpecDefaults, parse_services};
-use quorate_state::command::{AssetChange, Command, ReleaseOrder};
+use quorate_model::spec::{ExecutorKind, OnFailure, ServiceSpec, SpecDefaults, Workload, parse_services};
+use quorate_state::command::{AssetChange, Command, ReleaseOrder, SeparatedVersion};
 use quorate_state::plan_report::ChoiceAction;
-use quorate_state::{ReleaseFate, Reply, codec};
+use quorate_state::{FormSecret, ReferringForm, ReleaseFate, Reply, State, codec};
 
 use crate::ended_runs::ends;
 use crate::world::{World, node, slot};
@@ -394,10 +395,18 @@ fn a_rollback_keeps_todays_secrets_unless_it_is_asked_for_the_earlier_ones() {
         Command::RollBackWithValues { service: "shop".parse().unwrap(), to: Some(Version(3)) },
     );
     assert_eq!(list_configs(&world), ["shop-env@2", "shop-key@2"]);
-    let releases =
-        Vec::from_iter(world.state.releases_of(&"shop".parse().unwrap()).map(|(_, release)| release.clone()));
-    let reverts = |newer: usize| world.state.reverts_secrets(&releases[newer + 1], &releases[newer]);
-    assert_eq!([reverts(0), reverts(1)], [true, false]);
+    let reverts = |number: u64| world.state.reverts_secrets(&"shop".parse().unwrap(), number);
+    assert_eq!([reverts(4), reverts(5), reverts(6)], [false, false, true]);
+
+    // Today's values are those that run, although others were stored later.
+    for number in [2, 4, 2] {
+        carry_out(&mut world, rollback(Some(number)));
+        assert!(
+            list_configs(&world).ends_with(&["shop-env@2".to_owned(), "shop-key@2".to_owned()]),
+            "{:?}",
+            list_configs(&world)
+        );
+    }
 }
 
 #[test]
@@ -411,26 +420,81 @@ fn a_rollback_brings_a_mounted_folder_back_although_it_is_encrypted() {
     assert_eq!(list_configs(&world), ["shop-site@1"]);
 }
 
+/// Proposes what a node would, for the versions whose `KEY` begins with `db:`. Each password has a secret of its own.
+fn separate_values(world: &mut World) {
+    let name = slot("web/0").service;
+    let remembered = world.state.list_remembered_specs(&name);
+    let versions = remembered.into_iter().filter_map(|(at, spec)| {
+        let mut referring = ServiceSpec::clone(spec);
+        let Workload::Container(container) = &mut referring.workload else { return None };
+        let plain = container.environment.insert("KEY".to_owned(), "db:${KEY}".to_owned())?;
+        let bytes = plain.strip_prefix("db:")?.to_uppercase().into_bytes();
+        let content =
+            Arc::new(ConfigBody { bytes, sealed_by: Some(Digest([1; 32])), env_syntax: EnvSyntax::Literal });
+        let secrets = vec![FormSecret { name: "earlier".parse().unwrap(), path: None, content }];
+        let form = ReferringForm {
+            texts: referring.read_texts(),
+            sources: Vec::new(),
+            emptied: Vec::new(),
+            secrets,
+        };
+        Some(SeparatedVersion { digest: State::key_plain_texts(spec).1, at, form })
+    });
+    world.ask(Command::SeparateValues(name.clone(), versions.collect()));
+}
+
+fn list_plain_keys(world: &World) -> BTreeSet<String> {
+    let remembered = world.state.list_remembered_specs(&slot("web/0").service);
+    let keys = remembered.iter().filter_map(|(_, spec)| spec.workload.environment()?.get("KEY"));
+    keys.filter(|text| !text.contains('$')).cloned().collect()
+}
+
 #[test]
-fn a_release_with_references_takes_their_values_out_of_the_earlier_versions() {
+fn the_upgrade_separates_the_values_of_all_versions_and_no_rollback_revives_them() {
     let mut world = World::of_this_release(&["n1"]);
     world.executor("n1", ExecutorKind::Docker, None);
-    release_with(&mut world, 2, "db:hush", "");
-    world.ask(Command::RaiseLevel { to: FeatureLevel::V0_14 });
-    put_secret(&mut world, "shop-web-variables", 1);
-    release_with(&mut world, 3, "db:${KEY}", "{name: shop-web-variables, as: values}");
-    let versions =
-        world.state.services.values().flat_map(|service| &service.versions).map(|known| &known.spec);
-    let members = world.state.releases.values().flat_map(|release| release.members.values());
-    for spec in versions.chain(members.map(|member| &member.spec)) {
-        assert!(!spec.to_yaml().contains("hush"), "{}", spec.to_yaml());
+    for (image, key) in [(1, "db:first"), (2, "db:second"), (3, "db:third")] {
+        release_with(&mut world, image, key, "");
     }
-    carry_out(&mut world, rollback(None));
-    assert_eq!(list_configs(&world), ["shop-web-variables@1"]);
+    world.ask(Command::RaiseLevel { to: FeatureLevel::V0_14 });
+    world.log.clear();
+    separate_values(&mut world);
+    world.settle();
+    assert_eq!(take_changes(&mut world), "");
+    assert_eq!(list_plain_keys(&world), ["db:third".to_owned()].into());
+
+    carry_out(&mut world, rollback(Some(1)));
+    assert_eq!(list_configs(&world), ["earlier@1", "earlier@3"]);
+    assert!(list_plain_keys(&world).is_empty() && world.state.plain_texts.is_empty());
+
+    // The later of two rollbacks has to keep the order of the secrets that the first one has combined.
+    put_secret(&mut world, "variables", 1);
+    release_with(&mut world, 4, "db:${KEY}", "{name: variables, as: values}");
+    for number in [1, 2, 3] {
+        carry_out(&mut world, rollback(Some(number)));
+        assert_eq!(list_configs(&world).last().unwrap(), "variables@1", "{:?}", list_configs(&world));
+    }
+    carry_out(
+        &mut world,
+        Command::RollBackWithValues { service: "shop".parse().unwrap(), to: Some(Version(2)) },
+    );
+    assert_eq!(list_configs(&world), ["earlier@2"]);
 
     // Since that level, a plain text is no secret, so a rollback has to restore it.
-    release_with(&mut world, 4, "db:plain", "");
-    release_with(&mut world, 5, "db:${KEY}", "{name: shop-web-variables, as: values}");
+    release_with(&mut world, 5, "db:plain", "");
+    release_with(&mut world, 6, "db:${KEY}", "{name: variables, as: values}");
+    separate_values(&mut world);
     carry_out(&mut world, rollback(None));
     assert!(list_configs(&world).is_empty());
+}
+
+#[test]
+fn a_rollback_keeps_todays_secret_file_under_another_name() {
+    let mut world = with_release("db:1 web:1");
+    for (image, name) in [(2, "shop-old"), (3, "shop-new")] {
+        put_secret(&mut world, name, 1);
+        release_with(&mut world, image, "", &format!("{{name: {name}, path: /key}}"));
+    }
+    carry_out(&mut world, rollback(None));
+    assert_eq!(list_configs(&world), ["shop-new@1"]);
 }
