@@ -42,6 +42,7 @@ class Project:
     worker: str = "worker"
     volume: str = "orders"
     is_shop_slow: bool = False
+    token: str = "token-0"
 
     def describe_web(self):
         return {
@@ -63,8 +64,7 @@ class Project:
         common = {"image": f"shop:{self.releases['shop']}", "init": True, "restart": "always"}
         mount = f"{self.volume}:/orders"
         web = {"command": "sh /ledger.sh shop /orders 80", "expose": [80], "volumes": [mount, "./ledger.sh:/ledger.sh:ro"]}
-        if self.is_shop_slow:
-            web["environment"] = {"DELAY": "1"}
+        web["environment"] = {"TOKEN": "${TOKEN}"} | ({"DELAY": "1"} if self.is_shop_slow else {})
         return {
             "name": "shop",
             "services": {
@@ -95,4 +95,5 @@ class Project:
         describe = {"web": self.describe_web, "shop": self.describe_shop, "notes": self.describe_notes}[application]
         path = FOLDER / f"{application}.yaml"
         path.write_text(json.dumps(describe(), indent=2))
+        (FOLDER / ".env").write_text(f"TOKEN={self.token}\n")
         return path.relative_to(SHARED)

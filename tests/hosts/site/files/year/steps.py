@@ -25,7 +25,7 @@ from hosts import (
 from owner import DATA_OF, PSQL, WAIT
 from project import ALBUM_HOST, APPLICATIONS
 from turn import Turn
-from witness import fetch, list_processes
+from witness import failed_requests, fetch, list_processes, read_proc
 
 # A forecast ends with the start of a program, which then needs a while on a shared machine.
 WARM_UP = 45
@@ -59,6 +59,31 @@ def release_and_roll_back(turn):
     turn.witness.await_writes(application)
     turn.owner.quorate(f"rollback {application} {WAIT}")
     turn.owner.project.releases[application] = earlier
+
+
+@step()
+def set_variable_and_roll_back(turn):
+    """The rollback brings the earlier image back, but not the token that was replaced since."""
+    owner = turn.owner
+    project = owner.project
+    image = project.releases["shop"]
+    earlier = owner.ask("versions", "shop")["current"]
+    release(turn, "shop")
+    turn.witness.await_writes("shop")
+    project.token = f"token-{turn.number}"
+    began = time.time()
+    said = type_on(owner.choose_desk(), f"echo {project.token} | quorate config set-var shop TOKEN {WAIT}")
+    turn.witness.await_writes("shop")
+    if failed := sum(request.sent >= began for request in failed_requests):
+        turn.report(f"setting a variable failed {failed} requests")
+    said += owner.quorate(f"rollback shop --to {earlier} {WAIT}") + owner.quorate("versions shop -o json")
+    project.releases["shop"] = image
+    turn.witness.await_writes("shop")
+    variables = [read_proc(process.pid, "environ").split() for process in list_processes() if process.program == "shop"]
+    if not any(f"TOKEN={project.token}".encode() in words for words in variables):
+        turn.report("after the rollback, the shop does not have today's token")
+    if project.token in said:
+        turn.report("a command has printed the token")
 
 
 @step()
