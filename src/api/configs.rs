@@ -94,22 +94,28 @@ fn resembles_receivers(bytes: &[u8]) -> bool {
         let host = first.split_once('/').map(|(host, _)| host).unwrap_or_default();
         host.ends_with(':')
             || host.trim_matches('.').contains('.')
-            || ["receivers:", "ntfy:", "slack:", "discord:"].contains(&first)
+            || ["receivers:", "ntfy:", "slack:", "discord:", "smtp:"].contains(&first)
     };
     ClusterReceivers::parse(bytes, |address| url::Url::parse(address).is_ok()).is_ok()
         || decode_text(bytes).is_ok_and(|text| text.trim().is_empty() || text.lines().any(begins_receiver))
 }
 
-fn check_receivers(request: &PutConfigRequest) -> Result<(), ApiError> {
+fn check_receivers(state: &State, request: &PutConfigRequest) -> Result<(), ApiError> {
     if !request.secret {
         return Err(ApiError::rejected(
             format!("{RECEIVERS_SECRET} holds the addresses of the cluster's receivers, which are secret"),
             "add --secret; for a service's configuration, choose another name",
         ));
     }
-    ClusterReceivers::parse(&request.value, |address| url::Url::parse(address).is_ok())
-        .map(drop)
-        .map_err(|error| ApiError::rejected(error.to_string(), error.remedy))
+    let receivers = ClusterReceivers::parse(&request.value, |address| url::Url::parse(address).is_ok())
+        .map_err(|error| ApiError::rejected(error.to_string(), error.remedy))?;
+    if receivers.has_mail() && state.level < FeatureLevel::V0_14 {
+        return Err(ApiError::rejected(
+            "a node of an earlier release could not read a secret with a mail server, and would notify nobody",
+            "upgrade all nodes, and run `quorate version --finish-upgrade`",
+        ));
+    }
+    Ok(())
 }
 
 /// The files of releases must not take the room that a deploy needs for its configurations.
@@ -343,7 +349,7 @@ impl ConfigsApi {
         let before = load_state_for_assets(&*self.0).await?;
         check_room_for_source(&before, &name)?;
         let syntax = if self.takes_receivers(&before, &name, &text).await {
-            check_receivers(request)?;
+            check_receivers(&before, request)?;
             EnvSyntax::Receivers
         } else {
             EnvSyntax::choose(&text, self.allows_dotenv(&before, &name).await)

@@ -1,6 +1,7 @@
 //! Parses the secret with the cluster's receivers. The general parsers quote the text that they refuse, so every error
 //! here has its own words and keeps only the line.
 
+use super::mail::{MAIL_REMEDY, SmtpReceiver};
 use super::notify::{HttpTarget, MAX_RECEIVERS, NotifyReceiver, add_receiver, parse_target};
 use super::webhook_format::{WebhookFormat, split_address};
 use crate::document::{ErrorCollector, Field, decode_text, parse_documents};
@@ -32,6 +33,11 @@ fn error_at(field: &Field<'_>, cause: &'static str, remedy: &'static str) -> Rec
 }
 
 impl ClusterReceivers {
+    /// Nodes before 0.14 cannot read a secret with such a receiver.
+    pub fn has_mail(&self) -> bool {
+        self.receivers.iter().any(|(_, receiver)| matches!(receiver, NotifyReceiver::Smtp(_)))
+    }
+
     /// `is_url` is the judgement of the URL parser that will send the requests.
     pub fn parse(bytes: &[u8], is_url: fn(&str) -> bool) -> Result<Self, ReceiversError> {
         let text = decode_text(bytes).map_err(|error| ReceiversError {
@@ -109,6 +115,9 @@ impl ReceiversParser {
     }
 
     fn add_address(&mut self, address: &Field<'_>) -> Result<(), ReceiversError> {
+        if address.parse_text(4_096).is_some_and(|text| text.to_ascii_lowercase().starts_with("smtp")) {
+            return Err(error_at(address, "a mail server needs a recipient", MAIL_REMEDY));
+        }
         let target = self.parse_address(address, None)?;
         let (host, path, _) = split_address(&target.url.0);
         // Such a service would take each alert for a sign of life.
@@ -119,6 +128,9 @@ impl ReceiversParser {
     }
 
     fn add_mapping(&mut self, item: &Field<'_>) -> Result<(), ReceiversError> {
+        if item.entries().iter().any(|(key, _)| matches!(*key, "mail" | "smtp")) {
+            return self.add_mail(item);
+        }
         let mut addresses = Vec::new();
         let mut name = None;
         let mut format = None;
@@ -135,8 +147,8 @@ impl ReceiversParser {
                             error_at(&value, "this format is unknown", WebhookFormat::REMEDY)
                         })?);
                 }
-                "command" | "mail" => {
-                    let cause = "a receiver of the cluster cannot run a command or send mail";
+                "command" => {
+                    let cause = "a receiver of the cluster cannot run a command";
                     return Err(error_at(&value, cause, "add it to notify.receivers in each node's file"));
                 }
                 _ => return Err(error_at(&value, "this key is unknown", KEYS_REMEDY)),
@@ -152,6 +164,33 @@ impl ReceiversParser {
         }
     }
 
+    fn add_mail(&mut self, item: &Field<'_>) -> Result<(), ReceiversError> {
+        let mut name = "mail".to_owned();
+        for (key, value) in item.entries() {
+            match key {
+                "name" => name = parse_name(&value)?,
+                "mail" | "smtp" | "user" | "password" | "from" => {}
+                _ => return Err(error_at(&value, "a receiver of mail cannot have this key", MAIL_REMEDY)),
+            }
+        }
+        let parsed = SmtpReceiver::parse(item);
+        let receiver = parsed.map_err(|fault| error_at(&fault.field, fault.cause, fault.remedy))?;
+        self.add_named(item, name, NotifyReceiver::Smtp(Box::new(receiver)))
+    }
+
+    fn add_named(
+        &mut self,
+        item: &Field<'_>,
+        name: String,
+        receiver: NotifyReceiver,
+    ) -> Result<(), ReceiversError> {
+        if self.found.receivers.len() == MAX_RECEIVERS {
+            return Err(error_at(item, "there are more than 16 receivers", "remove some"));
+        }
+        add_receiver(&mut self.found.receivers, name, receiver);
+        Ok(())
+    }
+
     fn add_webhook(
         &mut self,
         address: &Field<'_>,
@@ -163,13 +202,9 @@ impl ReceiversParser {
         if format == WebhookFormat::Ntfy && split_address(&target.url.0).1.trim_matches('/').is_empty() {
             return Err(error_at(address, "this address of ntfy has no topic", "add /TOPIC to it"));
         }
-        if self.found.receivers.len() == MAX_RECEIVERS {
-            return Err(error_at(address, "there are more than 16 receivers", "remove some"));
-        }
         let kind = if format == WebhookFormat::Json { "webhook" } else { format.name() };
         let name = name.unwrap_or_else(|| kind.to_owned());
-        add_receiver(&mut self.found.receivers, name, NotifyReceiver::Webhook(target, format));
-        Ok(())
+        self.add_named(address, name, NotifyReceiver::Webhook(target, format))
     }
 
     fn set_heartbeat(
@@ -245,7 +280,11 @@ mod tests {
             ("https://a.example/api/push/x", 1, "of a heartbeat"),
             ("heartbeat: http://a/\nheartbeat: http://b/", 2, "already"),
             ("receivers:\n- command: [page]", 2, "cannot run a command"),
-            ("mail: ann@example.org", 1, "send mail"),
+            ("mail: ann@example.org", 1, "needs both"),
+            ("smtp://ann:hush@mail.example.org", 1, "needs a recipient"),
+            ("- mail: ann\n  smtp: smtp://m.example", 1, "mail address"),
+            ("- mail: a@b.org\n  smtp: imap://m.example", 2, "mail server"),
+            ("- mail: a@b.org\n  smtp: smtp://m.example\n  user: ann", 3, "password"),
             ("- webhook: http://a/\n  headers: Bearer x", 2, "headers"),
             ("- webhook: http://a/\n  name: http://a/", 2, "name"),
             ("- webhook: http://a/\n  format: teams", 2, "format"),

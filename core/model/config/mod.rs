@@ -9,6 +9,7 @@ mod fencing;
 mod gossip;
 mod initial_settings;
 mod keys;
+mod mail;
 mod notes;
 mod notify;
 mod operators;
@@ -29,6 +30,7 @@ pub use cluster_receivers::{ClusterReceivers, HEARTBEAT_NAME, RECEIVERS_SECRET, 
 pub use dns::DnsConfig;
 pub use gossip::{GossipConfig, HandlerConfig, HandlerEvents};
 pub use keys::{NODE_KEYS, known_keys};
+pub use mail::{MailSecurity, SmtpReceiver};
 pub use notify::{HttpTarget, NotifyConfig, NotifyReceiver, add_receiver};
 pub use parent::ParentConfig;
 pub use parse::parse;

@@ -1,6 +1,7 @@
 //! The `notify:` and `traces:` sections of a node's file. They hold secrets and name programs, so they are not cluster
 //! settings.
 
+use super::mail::{MAIL_REMEDY, SmtpReceiver};
 use super::parse::ConfigFile;
 use super::webhook_format::WebhookFormat;
 use super::{HiddenText, PluginConfig};
@@ -35,6 +36,7 @@ pub enum NotifyReceiver {
     Command(Vec<String>),
     /// Recipient addresses, and the program that sends the mail.
     Mail(String, Vec<String>),
+    Smtp(Box<SmtpReceiver>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,7 +91,26 @@ impl ConfigFile<'_> {
 }
 
 fn parse_receiver(item: &Field<'_>, plugins: &[PluginConfig]) -> Option<(String, NotifyReceiver)> {
-    let map = item.parse_fields(&["name", "webhook", "format", "headers", "mail", "command"])?;
+    let map = item.parse_fields(&[
+        "name", "webhook", "format", "headers", "mail", "smtp", "user", "password", "from", "command",
+    ])?;
+    let name_as = |kind: &str| {
+        map.get("name").and_then(|field| field.parse_text(64)).unwrap_or_else(|| kind.to_owned())
+    };
+    if map.get("smtp").is_some() {
+        if let Some(other) =
+            ["webhook", "format", "headers", "command"].into_iter().find_map(|key| map.get(key))
+        {
+            return other.report_error("a receiver with smtp cannot have this key", "remove it");
+        }
+        return match SmtpReceiver::parse(item) {
+            Ok(receiver) => Some((name_as("mail"), NotifyReceiver::Smtp(Box::new(receiver)))),
+            Err(fault) => fault.field.report_error(fault.cause, fault.remedy),
+        };
+    }
+    if let Some(stray) = ["user", "password", "from"].into_iter().find_map(|key| map.get(key)) {
+        return stray.report_error("only a receiver with smtp has this key", MAIL_REMEDY);
+    }
     if let Some(format) = map.get("format").filter(|_| map.get("webhook").is_none()) {
         return format.report_error("only a webhook has a format", "remove it");
     }
@@ -133,10 +154,7 @@ fn parse_receiver(item: &Field<'_>, plugins: &[PluginConfig]) -> Option<(String,
         }
         _ => return item.report_error("a receiver needs exactly one destination", RECEIVER_REMEDY),
     };
-    Some((
-        map.get("name").and_then(|field| field.parse_text(64)).unwrap_or_else(|| kind.to_owned()),
-        receiver,
-    ))
+    Some((name_as(kind), receiver))
 }
 
 pub(super) fn parse_target(url: &Field<'_>, headers: Option<Field<'_>>) -> Option<HttpTarget> {

@@ -16,6 +16,7 @@ mod notifier_files;
 pub(super) mod outlook;
 pub(super) mod receivers;
 pub(super) mod recorder;
+mod smtp;
 pub(crate) mod trace_export;
 pub(super) mod traces;
 pub(super) mod traffic;

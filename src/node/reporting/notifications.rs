@@ -19,6 +19,7 @@ use quorate_view::Severity;
 use serde_json::{Value, json};
 
 use crate::reporting::http_client::{DeliveryError, call_server};
+use crate::reporting::smtp::send_mail;
 use crate::reporting::webhook_requests::{quote_for_chat, shape_request};
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -128,6 +129,9 @@ async fn send_message(
                 .await
                 .map(drop)
                 .map_err(|error| error.conceal(target));
+        }
+        NotifyReceiver::Smtp(receiver) => {
+            return send_mail(receiver, &text_of("title"), text_of("details")).await;
         }
         NotifyReceiver::Command(command) => (command, format!("{message}\n")),
         NotifyReceiver::Mail(to, command) => {
