@@ -18,8 +18,9 @@ pub const LAST_ORDER_FILE: &str = "last-order";
 const ORDER_TIME: Millis = Millis(120_000);
 /// ACME clients renew with a third of the lifetime left. With a sixth left, that has been failing for a while.
 const EXPIRING_PART: u64 = 6;
-/// A report travels in every heartbeat, so it has only this many names.
+/// A report travels in every heartbeat, so it has only this many names, unless more are in trouble.
 const MAX_REPORTED_NAMES: usize = 8;
+const MAX_TROUBLED_NAMES: usize = 64;
 
 /// The names that a service answers for as a whole, without wildcards and those of which it has only a path.
 pub fn list_host_names(labels: &BTreeMap<String, String>) -> BTreeSet<String> {
@@ -105,7 +106,7 @@ impl CertificatesReport {
         let names = all.len();
         let troubled = all.iter().filter(|certificate| certificate.state.is_trouble()).count();
         all.sort();
-        all.truncate(MAX_REPORTED_NAMES);
+        all.truncate(troubled.clamp(MAX_REPORTED_NAMES, MAX_TROUBLED_NAMES));
         Self { names, troubled, worst: all }
     }
 }

@@ -11,6 +11,8 @@ use crate::units::Millis;
 pub const MAX_FINDINGS: usize = 16;
 /// Keeps a service with many instances from hiding the others.
 const MAX_FINDINGS_PER_SERVICE: usize = 4;
+/// A service is probed under at most this many pairs of a name and a front.
+pub const MAX_ROUTES_PER_SERVICE: usize = 6;
 /// Failed probes are reported after this time, in which a proxy can reload, an address can move, and a dead node is noticed.
 pub const FAILURE_PATIENCE: Millis = Millis(8_000);
 /// A program that leaves a connection in its queue for this long counts as hung.
@@ -24,6 +26,9 @@ pub struct ProbeReport {
     pub answering: Vec<(ServiceName, Version)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unanswered: Vec<(Entrance, NoAnswer)>,
+    /// The names whose certificate this host does not trust. Those that it has trusted before come first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub untrusted: Vec<UntrustedName>,
     /// The ports of this node's processes that refuse TCP because they are for UDP. A service file does not say that.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub udp_ports: Vec<u16>,
@@ -43,10 +48,15 @@ pub struct ProbeReport {
     pub unfit_standbys: Vec<UnfitStandby>,
 }
 
-/// True if a report with these failures could list one more of the service.
-pub fn has_room_for(unanswered: &[(Entrance, NoAnswer)], service: &ServiceName) -> bool {
-    let of_service = unanswered.iter().filter(|(entrance, _)| entrance.service == *service);
-    unanswered.len() < MAX_FINDINGS && of_service.count() < MAX_FINDINGS_PER_SERVICE
+/// True if a report with these failures could list this one too. Routes have room of their own, because the verdict on
+/// a name needs all of them.
+pub fn has_room_for(unanswered: &[(Entrance, NoAnswer)], entrance: &Entrance) -> bool {
+    let is_route = |entrance: &Entrance| matches!(entrance.kind, EntranceKind::Route { .. });
+    let alike = unanswered
+        .iter()
+        .filter(|(it, _)| it.service == entrance.service && is_route(it) == is_route(entrance));
+    let most = if is_route(entrance) { MAX_ROUTES_PER_SERVICE } else { MAX_FINDINGS_PER_SERVICE };
+    unanswered.len() < MAX_FINDINGS && alike.count() < most
 }
 
 /// One way by which clients reach a service.
@@ -88,6 +98,24 @@ pub enum NoAnswer {
     Closed,
     /// An HTTP status that reports a failure of the server.
     Status(u16),
+}
+
+/// Whether the certificate that came with an answer leads to an authority that the prober's host trusts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CertificateTrust {
+    /// There was no certificate, or its dates or its name are wrong, which the front's own node reports.
+    NotJudged,
+    Trusted,
+    Untrusted,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UntrustedName {
+    pub name: String,
+    /// The node of the front that serves the certificate.
+    pub node: NodeId,
+    /// Visitors may trust a private authority that the hosts do not know, so only a loss of trust is trouble.
+    pub was_trusted: bool,
 }
 
 /// A link that is up, and yet does not carry everything.

@@ -40,6 +40,8 @@ struct NotifyingWorld {
     bugs: PlantedBugs,
     /// The tracker of each host, with the boot in which it was made.
     trackers: BTreeMap<usize, (u64, IncidentTracker)>,
+    /// The last view of each host in that boot, which has its record of episodes.
+    views: BTreeMap<(usize, u64), ClusterView>,
     inbox: Vec<IncidentMessage>,
 }
 
@@ -62,7 +64,8 @@ impl NotifyingWorld {
         gather_rows(hosts, ctx, index);
         let host = &hosts[index];
         let known = NodeKnowledge::of_host(host, ctx).unwrap();
-        let mut view = known.build_view(&[], None);
+        let mut view = known.build_view(&[], self.views.get(&(index, host.boots)));
+        self.views.insert((index, host.boots), view.clone());
         for (name, mut row) in view.nodes.clone() {
             Arc::make_mut(&mut row).has_receivers = true;
             view.nodes.insert(name, row);
@@ -142,8 +145,13 @@ fn count_outages_as_told(view: &ClusterView, state: &mut State) {
 /// Only the invariant returns an error. Anything else that goes wrong panics.
 fn run_world(seed: u64, bugs: PlantedBugs) -> CheckResult {
     let mut drawn = DrawnIncident::draw(seed);
-    let mut world =
-        NotifyingWorld { fork: drawn.build_world(), bugs, trackers: BTreeMap::new(), inbox: Vec::new() };
+    let mut world = NotifyingWorld {
+        fork: drawn.build_world(),
+        bugs,
+        trackers: BTreeMap::new(),
+        views: BTreeMap::new(),
+        inbox: Vec::new(),
+    };
     let victim = drawn.deploy_services(&mut world.fork).unwrap();
     let silence =
         Command::Silence { key: SILENCED.to_owned(), span: Millis(86_400_000), reason: String::new() };

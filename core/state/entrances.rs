@@ -3,9 +3,10 @@
 use core::net::IpAddr;
 use std::collections::BTreeMap;
 
-use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::front::name_page;
+use quorate_model::ids::{NodeId, ServiceName, Token};
 use quorate_model::observation::Observed;
-use quorate_model::probes::{Entrance, EntranceKind};
+use quorate_model::probes::{Entrance, EntranceKind, MAX_ROUTES_PER_SERVICE};
 use quorate_model::routes::{Route, choose_sample_name};
 use quorate_model::spec::{HealthProbe, ServiceSpec, Transport, Workload};
 
@@ -16,7 +17,6 @@ use crate::{ServiceRecord, State};
 /// One of them may run the instance, which leaves two opinions.
 const PROBERS_PER_SERVICE: usize = 3;
 const MAX_OTHER_ADDRESSES: usize = 2;
-const MAX_ROUTES_PER_SERVICE: usize = 6;
 /// The bridges of engines have addresses that mean something else on each host.
 const LOCAL_INTERFACES: [&str; 6] = ["docker", "br-", "podman", "cni", "virbr", "veth"];
 
@@ -49,6 +49,8 @@ pub struct ProbeDuty<'a> {
     pub entrances: Vec<Entrance>,
     /// The services that have all their instances and addresses, so that no entrance is still to come.
     pub complete: Vec<&'a ServiceRecord>,
+    /// The run of the front on each node.
+    pub fronts: BTreeMap<NodeId, Token>,
 }
 
 /// Lists only instances that the catalogue offers to clients. The absence of any other has its own explanation.
@@ -59,6 +61,9 @@ pub fn find_probe_duty<'a>(state: &'a State, observed: &Observed) -> ProbeDuty<'
     let mut duty = ProbeDuty::default();
     for (name, service) in state.services.iter() {
         let spec = &service.spec;
+        if spec.health.certificate_port.is_some() {
+            duty.fronts.extend(state.claims_of(name).map(|(_, claim)| (claim.node.clone(), claim.token)));
+        }
         if service.is_job() || !offers_tcp(spec) || probers.of_service(name).all(|node| *node != observed.me)
         {
             continue;
@@ -174,7 +179,7 @@ impl<'a> EntranceFinder<'a> {
         let routes = named.iter().flat_map(|route| self.fronts.iter().map(move |front| (route, front)));
         for (route, (front, at)) in routes.filter(|_| !endpoints.is_empty()).take(MAX_ROUTES_PER_SERVICE) {
             let Some(node) = &at.node else { continue };
-            let path = choose_page(spec, route);
+            let path = self.choose_page(spec, route);
             let kind =
                 EntranceKind::Route { front: (*front).clone(), name: choose_sample_name(&route.host), path };
             add(kind, node, at.host.clone(), at.port);
@@ -208,13 +213,22 @@ impl<'a> EntranceFinder<'a> {
             .filter(move |host| main.is_none_or(|main| main.host != *host))
             .take(MAX_OTHER_ADDRESSES)
     }
-}
 
-/// The page of the health check is known to be cheap, but the route may not lead to it.
-fn choose_page(spec: &ServiceSpec, route: &Route) -> String {
-    let root = if route.path.is_empty() { "/".to_owned() } else { format!("/{}/", route.path) };
-    match spec.health.check.as_ref().map(|check| &check.probe) {
-        Some(HealthProbe::Http { path, .. }) if path.starts_with(&root) => path.clone(),
-        _ => root,
+    /// The page of the health check is known to be cheap, but the route may not lead to it. If a visitor has found the
+    /// home page broken, the probes ask for that, so a quiet site needs no second visitor to confirm it or to end it.
+    /// No other page of a visitor is repeated, because even a GET may change something.
+    fn choose_page(&self, spec: &ServiceSpec, route: &Route) -> String {
+        let root = if route.path.is_empty() { "/".to_owned() } else { format!("/{}/", route.path) };
+        let home = name_page("GET", &root);
+        let is_broken_at = |node: &NodeId| {
+            let traffic = self.observed.nodes.get(node)?.report.traffic.as_ref()?.get(&spec.name)?;
+            let pages = &traffic.sites.as_ref()?.get(&route.host)?.failing_pages;
+            pages.iter().find(|page| page.page == home && page.in_a_row > 0)
+        };
+        let is_broken = self.fronts.iter().any(|(_, at)| at.node.as_ref().and_then(is_broken_at).is_some());
+        match spec.health.check.as_ref().map(|check| &check.probe) {
+            Some(HealthProbe::Http { path, .. }) if path.starts_with(&root) && !is_broken => path.clone(),
+            _ => root,
+        }
     }
 }

@@ -12,6 +12,8 @@ use crate::event::Severity;
 /// The prefixes of alert keys. Names follow, as in `service/web` and `plugin/n1/network`.
 pub const ALERT_KINDS: [&str; 8] =
     ["quorum", "links", "recovery", "state", "node", "service", "backup", "plugin"];
+/// The key of the alert about receivers that do not get their messages.
+pub const RECEIVERS_ALERT: &str = "receivers";
 /// The key of a silence for everything.
 pub const ALL_ALERTS: &str = "all";
 /// The maximum length of a silence, so that a forgotten one expires.

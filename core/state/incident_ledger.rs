@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::ServiceName;
+use quorate_model::level::FeatureLevel;
 use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +34,13 @@ pub enum AlertAspect {
     Deploy,
     /// A failure has come and gone several times.
     Repeats,
+    /// A problem that is announced and resolved by itself, although it shares its alert with others. From 0.14 on.
+    Item {
+        /// The word of the problem's kind.
+        kind: String,
+        /// Such as a host name or the path of a disk. It is empty if the subject has only one problem of this kind.
+        name: String,
+    },
 }
 
 /// Decides whether the end of a topic is worth a message.
@@ -44,6 +52,8 @@ pub enum TopicRole {
     Consequence,
     /// It only counts failures that were announced, so it may outlast the incident.
     Aftermath,
+    /// It keeps coming back, so only its lasting end is announced. From 0.14 on.
+    Flapping,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +123,14 @@ impl AlertTopic {
 }
 
 impl IncidentLedger {
+    /// The first level whose nodes can read it.
+    pub fn find_level(&self) -> FeatureLevel {
+        let is_new = |told: &ToldTopic| {
+            told.role == TopicRole::Flapping || matches!(told.topic.aspect, AlertAspect::Item { .. })
+        };
+        if self.topics.iter().any(is_new) { FeatureLevel::V0_14 } else { FeatureLevel::V0_13 }
+    }
+
     pub fn find_topic(&self, topic: &AlertTopic) -> Option<&ToldTopic> {
         self.topics.get(self.topics.binary_search_by(|told| told.topic.cmp(topic)).ok()?)
     }

@@ -137,7 +137,7 @@ fn fold(cause: TroubleCause, mut services: Vec<&ServiceView>) -> Option<Trouble>
         cause,
         level: worst.verdict.level,
         priority: worst.priority,
-        down: services.iter().filter(|service| service.verdict.level == Severity::Critical).count(),
+        down: services.iter().filter(|service| crate::topics::services::is_down(service)).count(),
         services: services.iter().map(|service| service.name.clone()).collect(),
     })
 }

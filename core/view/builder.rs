@@ -41,7 +41,7 @@ use crate::services::sessions::session_group_view;
 use crate::totals::{GrantedByNode, ServiceTotals};
 use crate::trouble::cluster_problems::list_cluster_problems;
 use crate::trouble::problem::Problem;
-use crate::trouble::problem_log::ProblemLog;
+use crate::trouble::problem_log::{ProblemLog, record_episodes};
 use crate::trouble::problems::list_problems;
 use crate::trouble::repeats::list_recurring_problems;
 use crate::wording::words::VerdictWord;
@@ -168,7 +168,7 @@ impl ViewBuilder {
         let state = input.state;
         let mut changes = tracker.find_changes::<Self>(state, input.observed, input.verdicts);
         changes.claiming_nodes.iter().for_each(|node| granted.recount_node(state, node));
-        let mut ctx = ViewContext::new(input, granted, tracker);
+        let mut ctx = ViewContext::new(input, granted, tracker, &problem_log);
         let quorum_status = quorum_status::quorum_status(&ctx);
         ctx.quorum_advice = quorum_status::advise_regaining_quorum(&ctx, &quorum_status);
         ctx.is_quorum_lost_everywhere = ctx.quorum_advice.is_some() && !quorum_status.others_may_decide;
@@ -216,7 +216,7 @@ impl ViewBuilder {
                 state.nodes.get(&node).map(|record| nodes::node_view(&ctx, &node, record, &quorum_status));
             set_row(&mut rows.nodes, input.previous.map(|view| &view.nodes), node, row);
         }
-        complete_view(&ctx, quorum_status, rows, problem_log)
+        complete_view(&ctx, quorum_status, rows)
     }
 }
 
@@ -496,12 +496,7 @@ fn list_awaited_members(state: &State) -> BTreeMap<ServiceName, Vec<NodeId>> {
 }
 
 /// Combines the cached rows with the parts that are rebuilt for every view.
-fn complete_view(
-    ctx: &ViewContext<'_>,
-    quorum_status: QuorumStatus,
-    rows: &ViewRows,
-    problem_log: ProblemLog,
-) -> ClusterView {
+fn complete_view(ctx: &ViewContext<'_>, quorum_status: QuorumStatus, rows: &ViewRows) -> ClusterView {
     let input = ctx.input;
     let state = ctx.state;
     let word = if input.removed { VerdictWord::Left } else { VerdictWord::Unknown };
@@ -557,7 +552,7 @@ fn complete_view(
         },
         verdict: Headline { level: Severity::Warning, word, sentence: String::new() },
         cluster_problems: Vec::new(),
-        problem_log,
+        problem_log: ctx.episodes.clone(),
         countdowns: countdowns::list_countdowns(ctx, &quorum_status),
         decisions: share_decisions(ctx),
         sightings: local_events::local_events(ctx, &quorum_status),
@@ -591,9 +586,7 @@ fn add_problems(ctx: &ViewContext<'_>, view: &mut ClusterView, rows: &ViewRows) 
     let jobs = rows.job_tracker.troubled.iter().filter_map(|name| rows.jobs.get(name));
     let mut problems = list_problems(view, &mut services.map(AsRef::as_ref), &mut jobs.map(AsRef::as_ref));
     if !view.nodes.is_empty() {
-        // Without a lease, the viewer may still be catching up with the log.
-        let is_complete = view.standing.quorum && view.standing.lease_left_ms > 0;
-        view.problem_log.record(&problems, is_complete, view.at);
+        record_episodes(view, &problems, &rows.totals.doubtful);
     }
     if view.standing.quorum {
         let recurring = list_recurring_problems(view);

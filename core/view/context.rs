@@ -63,6 +63,9 @@ pub(super) struct ViewContext<'a> {
     pub(super) address_reports: std::cell::OnceCell<crate::network::address_trouble::AddressReports>,
     pub(super) failure_events: std::cell::OnceCell<FailureEvents>,
     pub(super) probe_findings: crate::network::probe_findings::ProbeFindings,
+    pub(super) fronts: std::cell::OnceCell<crate::sites::fronts::FrontFacts>,
+    /// The record of episodes up to the previous view.
+    pub(super) episodes: &'a crate::ProblemLog,
     /// The decisions that the view shows.
     pub(super) decisions: Vec<&'a Decision>,
     /// Advice on regaining a quorum, while the viewer's side has too few voters.
@@ -87,6 +90,7 @@ impl<'a> ViewContext<'a> {
         input: &'a ViewInput<'a>,
         granted: &'a GrantedByNode,
         tracker: &'a ChangeTracker,
+        episodes: &'a crate::ProblemLog,
     ) -> Self {
         let mut probed: BTreeMap<&NodeId, Option<Millis>> = BTreeMap::new();
         if let Some(own) = input.observed.reach.rows.get(&input.observed.me) {
@@ -108,6 +112,8 @@ impl<'a> ViewContext<'a> {
             input,
             state: input.state,
             tracker,
+            episodes,
+            fronts: std::cell::OnceCell::new(),
             granted,
             probed,
             blocked_by_node: blocked,

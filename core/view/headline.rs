@@ -342,7 +342,9 @@ fn services_part(view: &ClusterView, problems: &[&Problem], totals: &ServiceTota
         _ => format!("{subject} is {word}: {sentence}"),
     };
     let word = match level {
-        Severity::Critical => VerdictWord::Down,
+        Severity::Critical if !bad.iter().all(|it| it.verdict.level < *level || it.serves_in_part()) => {
+            VerdictWord::Down
+        }
         _ if stuck => VerdictWord::Stuck,
         _ => VerdictWord::Degraded,
     };

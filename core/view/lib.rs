@@ -20,6 +20,7 @@ mod releases;
 pub mod search;
 mod services;
 mod shown_decisions;
+mod sites;
 #[cfg(test)]
 mod tests;
 mod totals;
@@ -59,6 +60,7 @@ pub use model::links::{ArbiterRow, LinkRow, LinkVerdictView, LinksView, Rtt, Sid
 pub use model::primaries::{PrimaryPhase, PrimaryView, ServiceMemberView};
 pub use model::releases::{ProjectReleaseView, ReleaseFailureView};
 pub use model::shutdowns::ShutdownView;
+pub use model::sites::{SiteCause, SiteState, SiteView};
 pub use model::traffic::TrafficView;
 pub use morning::{BackupStanding, DiskMorning, MorningFacts, ServiceMorning, SiteMorning};
 pub use network::addresses::AddressView;

@@ -19,9 +19,13 @@ mod past_incidents;
 mod planned;
 mod problems;
 mod project_releases;
+mod recording;
 mod releases;
 mod repeats;
+mod site_patterns;
+mod site_traffic;
 mod split;
+mod topics;
 mod traffic;
 
 use std::collections::BTreeMap;

@@ -9,6 +9,7 @@ use quorate_state::event::Severity;
 
 use crate::model::cluster::ServiceView;
 use crate::releases::rollouts::describe_failed_deploy;
+use crate::trouble::outages::may_have_outage;
 
 /// The most exclusive slots that are listed for one node.
 const MAX_EXCLUSIVE: usize = 16;
@@ -55,6 +56,8 @@ pub(super) struct ServiceTotals {
     /// The number of healthy instances, capped for each service at the wanted number.
     pub healthy: u32,
     pub troubled: BTreeSet<ServiceName>,
+    /// The services that may not be serving their clients, whether or not that is planned.
+    pub doubtful: BTreeSet<ServiceName>,
     /// The services whose last deploy failed and was rolled back.
     pub rolled_back: BTreeSet<ServiceName>,
     pub in_maintenance: BTreeSet<ServiceName>,
@@ -68,6 +71,7 @@ impl ServiceTotals {
             self.wanted -= counts.wanted;
             self.healthy -= counts.healthy;
             self.troubled.remove(&old.name);
+            self.doubtful.remove(&old.name);
             self.rolled_back.remove(&old.name);
             self.in_maintenance.remove(&old.name);
         }
@@ -77,6 +81,7 @@ impl ServiceTotals {
             self.wanted += counts.wanted;
             self.healthy += counts.healthy;
             self.rolled_back.extend(describe_failed_deploy(new).map(|_| new.name.clone()));
+            self.doubtful.extend(may_have_outage(new).then(|| new.name.clone()));
             self.in_maintenance.extend(new.spec.route.maintenance.then(|| new.name.clone()));
             if new.verdict.level >= Severity::Warning {
                 self.troubled.insert(new.name.clone());

@@ -11,6 +11,7 @@ use crate::model::cluster::{
     ClusterView, Countdown, Explanation, InstanceState, InstanceView, NextStepView, NoteView,
     OperationKindView, OperationView,
 };
+use crate::model::sites::SiteView;
 use crate::trouble::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::trouble::problems::{find_problems, find_problems_among};
 use crate::trouble::room_alerts::describe_fill;
@@ -101,6 +102,9 @@ fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explan
     because.splice(position..position, list_last_exits(view, |slot| slot.service == service.name));
     because.splice(..0, list_problems_outside_row(view, &ProblemSubject::Service(service.name.clone())));
     because.extend(explain_missing_backups(view, &service.spec));
+    // The verdict on a name that has a problem is among the reasons already.
+    let is_told = |site: &&SiteView| service.problems.iter().any(|it| it.item.as_ref() == Some(&site.name));
+    because.extend(service.sites.iter().filter(|site| !is_told(site)).map(|site| site.sentence.clone()));
     if let Some(traffic) = &service.traffic {
         because.extend(traffic.list_reasons());
     }

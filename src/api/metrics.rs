@@ -11,7 +11,8 @@ use quorate_host::system::{ProcessStat, resident_kib};
 use quorate_model::front::{RESPONSE_BOUNDS_MS, RequestCounts};
 use quorate_proto::error::ApiError;
 use quorate_view::{
-    ClusterView, InstanceState, NodeState, OperationKindView, Outlook, OutlookQuery, PrimaryView, find_alerts,
+    ClusterView, InstanceState, NodeState, OperationKindView, Outlook, OutlookQuery, PrimaryView, SiteState,
+    find_alerts,
 };
 
 use super::read::{enum_name, load_view};
@@ -197,6 +198,11 @@ fn add_work(all: &mut MetricFamilies, view: &ClusterView) {
         all.add("service_wanted_instances", labels, service.replicas.wanted, "Instances that are to run.");
         all.add("service_healthy_instances", labels, service.replicas.healthy, "Those of them that are healthy.");
         all.add("service_version", labels, service.version.0 as f64, "Its newest deployment.");
+        for site in service.sites.iter().filter(|site| site.state != SiteState::Unknown) {
+            let labels = &[("service", name.as_str()), ("site", site.name.as_str())];
+            all.add("site_serving", labels, site.state == SiteState::Serving, "Whether the host name serves its visitors.");
+            all.add("site_down", labels, site.state == SiteState::Down, "Whether it serves none of them.");
+        }
         if let Some(primary) = &service.primary {
             add_members(all, name.as_str(), primary);
         }

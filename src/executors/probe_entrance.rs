@@ -7,24 +7,25 @@ use hyper::Request;
 use hyper::http::response::Parts;
 use quorate_host::http_request::{Connection, send_http_request};
 use quorate_host::network::tcp::knock;
-use quorate_model::probes::{Entrance, EntranceKind, NoAnswer};
+use quorate_model::probes::{CertificateTrust, Entrance, EntranceKind, NoAnswer};
 use quorate_model::spec::{HealthCheck, HealthProbe};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use crate::probe_tls::open_unless_refused;
+use crate::probe_tls::{open_as_visitor, open_unless_refused};
 
 /// Long enough to send a lost packet again.
 const KNOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const LOADED_HEADER: &str = "quorate-loaded";
 
-pub async fn try_entrance(entrance: &Entrance) -> Result<(), NoAnswer> {
+pub async fn try_entrance(entrance: &Entrance) -> Result<CertificateTrust, NoAnswer> {
     let address = (entrance.host.as_str(), entrance.port);
     let outcome = match &entrance.kind {
         EntranceKind::Route { name, path, .. } => timeout(PAGE_TIMEOUT, ask_front(address, name, path)).await,
         EntranceKind::Port | EntranceKind::FloatingAddress | EntranceKind::OtherAddress => {
-            timeout(KNOCK_TIMEOUT, knock_at_any(address)).await
+            let knocked = timeout(KNOCK_TIMEOUT, knock_at_any(address)).await;
+            knocked.map(|outcome| outcome.map(|()| CertificateTrust::NotJudged))
         }
     };
     outcome.unwrap_or(Err(NoAnswer::Timeout))
@@ -50,13 +51,18 @@ async fn knock_at_any(address: (&str, u16)) -> Result<(), NoAnswer> {
     Err(failure)
 }
 
-async fn ask_front(address: (&str, u16), name: &str, path: &str) -> Result<(), NoAnswer> {
-    let stream = TcpStream::connect(address).await.map_err(classify)?;
+async fn ask_front(address: (&str, u16), name: &str, path: &str) -> Result<CertificateTrust, NoAnswer> {
+    let connect = async || TcpStream::connect(address).await.map_err(classify);
+    let (session, trust) = match open_as_visitor(connect().await?, name).await.map_err(classify)? {
+        Ok(session) => (Some(session), CertificateTrust::Trusted),
+        // The page is judged apart from its certificate.
+        Err(trust) => (open_unless_refused(connect().await?, name).await.map_err(classify)?, trust),
+    };
     // The front's own node reports a missing certificate, and knows how long its order may take.
-    let Some(session) = open_unless_refused(stream, name).await.map_err(classify)? else { return Ok(()) };
+    let Some(session) = session else { return Ok(trust) };
     match fetch_head(Box::new(session), name, path).await.ok_or(NoAnswer::Closed)?.status.as_u16() {
         status @ (500 | 502..=504) => Err(NoAnswer::Status(status)),
-        _ => Ok(()),
+        _ => Ok(trust),
     }
 }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use quorate_host::host_tls::{config_builder, connect_tls, verifying_config};
+use quorate_model::probes::CertificateTrust;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -63,6 +64,29 @@ pub(super) async fn fetch_certificate(
         .and_then(|parsed| verify_server_name(&parsed, &server_name))
         .is_ok();
     Ok(is_for_name.then(|| leaf.clone().into_owned()))
+}
+
+/// Starts a session only with a certificate that this host trusts. The outer error means that the connection broke.
+pub(super) async fn open_as_visitor(
+    stream: TcpStream,
+    name: &str,
+) -> io::Result<Result<TlsStream<TcpStream>, CertificateTrust>> {
+    use CertificateError as Fault;
+    let error = match connect_tls(stream, name, verifying_config().map_err(io::Error::other)?).await {
+        Ok(session) => return Ok(Ok(session)),
+        Err(error) => error,
+    };
+    Ok(Err(match find_tls_error(&error) {
+        None => return Err(error),
+        Some(Error::InvalidCertificate(
+            Fault::Expired
+            | Fault::ExpiredContext { .. }
+            | Fault::NotValidForName
+            | Fault::NotValidForNameContext { .. },
+        )) => CertificateTrust::NotJudged,
+        Some(Error::InvalidCertificate(_)) => CertificateTrust::Untrusted,
+        Some(_) => CertificateTrust::NotJudged,
+    }))
 }
 
 /// Starts a session with any certificate. Returns `None` if the server refuses the name.

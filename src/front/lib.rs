@@ -59,6 +59,7 @@ async fn run_role() -> anyhow::Result<()> {
     front.set_routes(read_routes()?);
     let routes = front.routes.subscribe();
     if spec.role != FrontRole::Issuer {
+        front.counter.load_pages(&folder);
         let certificates = FrontCertificates::start(&folder, storage.as_deref(), &spec, routes).await?;
         return supervisor::serve_visitors(front, spec.role, &certificates, stop).await;
     }

@@ -164,7 +164,7 @@ impl FrontRouting {
 }
 
 /// Returns the wildcard that would cover this name. It stands for one label, as in a certificate.
-fn find_wildcard(host: &str) -> Option<String> {
+pub(crate) fn find_wildcard(host: &str) -> Option<String> {
     let (label, parent) = host.split_once('.')?;
     let is_label = |letter: char| letter.is_ascii_alphanumeric() || "-_".contains(letter);
     (!label.is_empty() && label.chars().all(is_label)).then(|| format!("*.{parent}"))

@@ -31,6 +31,7 @@ use crate::stopping::stop_serving;
 /// Holds the sockets. The umask closes it to other accounts.
 const RUN_FOLDER: &str = "run";
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 const RELOAD_PAUSE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn serve_visitors(
@@ -69,9 +70,11 @@ pub(crate) async fn serve_visitors(
         outcome = supervisor.run_caddy(loader, stop) => {
             write_status(&supervisor.collect_status()).ok();
             front.access_log.flush().await;
+            front.counter.save_pages(Path::new(".")).await;
             return outcome;
         }
         () = supervisor.keep_reporting() => {}
+        () = keep_saving_pages(&front) => {}
         () = follow_routes(&front) => {}
         () = http_hop => {}
         () = grpc_hop => {}
@@ -81,6 +84,13 @@ pub(crate) async fn serve_visitors(
         _ = axum::serve(listener, health).into_future() => {}
     }
     bail!("a part of the front has ended")
+}
+
+async fn keep_saving_pages(front: &SharedFront) {
+    loop {
+        sleep(SAVE_INTERVAL).await;
+        front.counter.save_pages(Path::new(".")).await;
+    }
 }
 
 /// A Caddy that hangs fails this check, and so does a hop whose socket is gone. A front that refuses on purpose passes it,

@@ -273,14 +273,14 @@ impl Board {
         if self.is_troubled {
             // The columns stay in place if they are wide enough.
             if self.facts.width() > spare(ROOMY_COLUMN_WIDTH) {
-                self.facts = FactColumns::default();
+                self.facts = self.known.keep_errors();
             }
         } else if let Some(left) =
             self.known.list_narrow().find_map(|more| self.squeeze_in_facts(more, view, room, columns))
         {
             return left;
         }
-        room - self.facts.width()
+        room.saturating_sub(self.facts.width())
     }
 
     /// Narrows names, counts and nodes if more figures then fit, and returns the room for the nodes.

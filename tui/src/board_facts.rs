@@ -80,6 +80,11 @@ impl KnownFacts {
         (0..NARROW.len()).map(move |first| self.select(&NARROW[first..], 1))
     }
 
+    /// In trouble the nodes need the room, but the errors are what the trouble costs.
+    pub fn keep_errors(self) -> FactColumns {
+        self.select(&[(BoardFact::Errors, 4)], 1)
+    }
+
     pub fn fit_narrow(self, room: u16) -> FactColumns {
         self.list_narrow().find(|columns| columns.width() <= room).unwrap_or_default()
     }

@@ -5,14 +5,18 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::site_visits::VisitsByHost;
 use super::streaks::RecentStreaks;
 use crate::ids::ServiceName;
-use crate::units::Millis;
+use crate::units::{Millis, WallMs};
 
 /// The inclusive upper bounds of the histogram's buckets. They can never change, because releases add up each other's counts.
 pub const RESPONSE_BOUNDS_MS: [u64; 12] = [5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000];
 /// The counts travel in each heartbeat, so a host counts no more services than this.
 pub const MAX_COUNTED_SERVICES: usize = 500;
+/// The limit for the host names of all those services together.
+pub const MAX_COUNTED_SITES: usize = 1_000;
+const MAX_HOST_BYTES: usize = 253;
 
 /// The counts of one process of a front.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +27,25 @@ pub struct FrontCounts {
     /// Only the services that have had a request.
     pub services: BTreeMap<ServiceName, RequestCounts>,
     pub streaks: BTreeMap<ServiceName, RecentStreaks>,
+    /// Only the names that have had a visitor.
+    pub sites: BTreeMap<ServiceName, VisitsByHost>,
+}
+
+impl FrontCounts {
+    /// Converts a front's times to the cluster's. The counts come from another account, so their size is limited too.
+    pub fn convert_from_front(&mut self, host_now: WallMs, cluster_now: WallMs) {
+        self.streaks.retain(|name, _| self.services.contains_key(name));
+        self.streaks.values_mut().for_each(|streaks| streaks.convert_times(host_now, cluster_now));
+        self.sites.retain(|name, _| self.services.contains_key(name));
+        let mut count = 0;
+        for sites in self.sites.values_mut() {
+            sites.retain(|host, _| {
+                count += 1;
+                count <= MAX_COUNTED_SITES && host.len() <= MAX_HOST_BYTES
+            });
+            sites.values_mut().for_each(|visits| visits.convert_from_front(host_now, cluster_now));
+        }
+    }
 }
 
 /// Requests that have ended.

@@ -5,18 +5,29 @@
 
 mod access;
 mod counts;
+mod pages;
 mod routes;
+mod site_visits;
+mod site_watch;
 mod spec;
 mod status;
 mod streaks;
 mod traffic;
 
 pub use self::access::AccessLineClock;
-pub use self::counts::{FrontCounts, MAX_COUNTED_SERVICES, RESPONSE_BOUNDS_MS, RequestCounts};
+pub use self::counts::{
+    FrontCounts, MAX_COUNTED_SERVICES, MAX_COUNTED_SITES, RESPONSE_BOUNDS_MS, RequestCounts,
+};
+pub use self::pages::{VisitMark, name_page};
 pub use self::routes::{
     FrontEndpoint, FrontInstance, FrontIssuer, FrontLogin, FrontPair, FrontRoutes, FrontStop, RoutedService,
     WwwRedirect,
 };
+pub use self::site_visits::{
+    FailingPage, LONGEST_FAILURE_GAP, MAX_SLICES, SLICE_LENGTH, SiteVisits, SliceFailures, VisitSlice,
+    VisitsByHost,
+};
+pub use self::site_watch::{KnownPages, SiteWatch, VisitProof, VisitRequest, VisitResult};
 pub use self::spec::{FrontRole, FrontSpec};
 pub use self::status::{FrontProblem, FrontStatus};
 pub use self::streaks::{MAX_STREAKS, RecentStreaks, RequestStreak};
@@ -34,7 +45,7 @@ pub const ROUTES_FILE: &str = "routes.json";
 /// The file with the [`FrontStatus`]. The front replaces it by a rename, and the node reads it about once a second.
 pub const STATUS_FILE: &str = "status.json";
 /// The node ignores a longer status.
-pub const MAX_STATUS_BYTES: u64 = 1024 * 1024;
+pub const MAX_STATUS_BYTES: u64 = 8 * 1024 * 1024;
 /// The folder that holds `NAME.pem` for each of [`FrontSpec::certificates`]. The node replaces these while the front runs.
 pub const OWN_FOLDER: &str = "own";
 /// The folder in which a front writes the access log of each service.

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::site_visits::convert_time;
 use crate::units::{Millis, WallMs};
 
 /// The streaks travel in each heartbeat, so a host keeps no more than this for a service.
@@ -58,13 +59,11 @@ impl RecentStreaks {
     }
 
     /// Converts a front's times to the cluster's, and drops what no front can have seen.
-    pub fn convert_times(&mut self, host_now: WallMs, cluster_now: WallMs) {
+    pub(super) fn convert_times(&mut self, host_now: WallMs, cluster_now: WallMs) {
         self.0.truncate(MAX_STREAKS);
         self.0.retain(|streak| streak.from <= streak.until && streak.until <= host_now);
-        // Whole seconds, so that each reading of a streak gives the same times.
-        let offset = Millis((host_now.0.abs_diff(cluster_now.0) + 500) / 1_000 * 1_000);
         for time in self.0.iter_mut().flat_map(|streak| [&mut streak.from, &mut streak.until]) {
-            *time = if host_now < cluster_now { *time + offset } else { *time - offset };
+            *time = convert_time(*time, host_now, cluster_now);
         }
     }
 }

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::counts::{FrontCounts, MAX_COUNTED_SERVICES, RequestCounts};
+use super::site_visits::VisitsByHost;
 use super::streaks::{MAX_STREAKS, RequestStreak};
 use crate::ids::ServiceName;
 use crate::units::{Millis, WallMs};
@@ -38,6 +39,9 @@ pub struct HostTraffic {
     pub recent_failures: Vec<FailureBurst>,
     /// When the latest requests were answered, and when they failed. Oldest first.
     pub streaks: Vec<RequestStreak>,
+    /// The recent visits of each host name. `None` while the front's process is of a release before 0.14.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sites: Option<VisitsByHost>,
 }
 
 /// Failed requests that were close in time. The host numbers them, so that overlapping records of them can be joined.
@@ -101,6 +105,7 @@ impl TrafficLedger {
             traffic.last_minute = recent.fold(RequestCounts::default(), RequestCounts::plus);
             traffic.recent_failures.retain(|burst| burst.until.0.abs_diff(now.0) <= FAILURES_KEPT.0);
             traffic.streaks = list_streaks(&self.readings, name, now);
+            traffic.sites = add_up_sites(&self.readings, name, now);
         }
         has_changed
     }
@@ -128,6 +133,16 @@ fn list_streaks(readings: &[FrontCounts], service: &ServiceName, now: WallMs) ->
     streaks.sort_unstable();
     let recent = streaks.iter().filter(|streak| now.duration_since(streak.until) <= FAILURES_KEPT).count();
     streaks.split_off(streaks.len().saturating_sub(recent.clamp(LASTING_STREAKS, MAX_STREAKS)))
+}
+
+fn add_up_sites(readings: &[FrontCounts], service: &ServiceName, now: WallMs) -> Option<VisitsByHost> {
+    let mut sum: Option<VisitsByHost> = None;
+    for sites in readings.iter().filter_map(|reading| reading.sites.get(service)) {
+        let sum = sum.get_or_insert_default();
+        sites.iter().for_each(|(host, visits)| sum.entry(host.clone()).or_default().add_visits(visits));
+    }
+    sum.iter_mut().flat_map(VisitsByHost::values_mut).for_each(|visits| visits.drop_outdated(now));
+    sum
 }
 
 impl HostTraffic {

@@ -6,7 +6,7 @@ use quorate_model::units::{Millis, WallMs};
 
 use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_text};
 use crate::event::Event;
-use crate::incident::{ALERT_KINDS, ALL_ALERTS, Incident, MAX_SILENCE, Silence};
+use crate::incident::{ALERT_KINDS, ALL_ALERTS, Incident, MAX_SILENCE, RECEIVERS_ALERT, Silence};
 use crate::incident_ledger::IncidentLedger;
 use crate::{Rejection, Reply};
 
@@ -71,6 +71,11 @@ impl EntryApplier<'_> {
         let is_known = match key.splitn(3, '/').collect::<Vec<_>>()[..] {
             [kind] if kind == ALL_ALERTS || ALERT_KINDS.contains(&kind) => true,
             ["parent" | "token"] if knows_all_keys && find_node(key).is_none() && !is_service(key) => true,
+            [RECEIVERS_ALERT]
+                if state.level >= FeatureLevel::V0_14 && find_node(key).is_none() && !is_service(key) =>
+            {
+                true
+            }
             ["token", name] if knows_all_keys => {
                 name.parse().is_ok_and(|name| state.tokens.contains_key(&name))
             }

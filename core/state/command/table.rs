@@ -285,7 +285,7 @@ impl Command {
                 asked(Level::V0_4, Nothing, with_reason(format!("silence {key} --for {span}"), reason))
             }
             Self::ChangePatience(_) => recorded(Level::V0_12),
-            Self::TrackIncident(_) => recorded(Level::V0_13),
+            Self::TrackIncident(record) => recorded(record.ledger.find_level()),
             Self::RecordIncident(_) | Self::RecordBackup { .. } => recorded(Level::V0_4),
         }
     }

@@ -6,7 +6,7 @@ use quorate_state::Act;
 use quorate_state::plan_report::{Choice, ChoiceAction, Comeback, Decision, Question};
 use quorate_view::{
     ClusterView, DataCopyKind, DataView, Health, InstanceState, InstanceView, NodeState, ProblemKind,
-    ServiceView, Severity, VerdictWord,
+    ServiceView, Severity, SiteCause, SiteView, VerdictWord,
 };
 
 use super::hosts::word_remedy;
@@ -43,6 +43,45 @@ pub(crate) fn lacks_primary(service: &ServiceView) -> bool {
 
 pub(crate) fn runs_twice(service: &ServiceView) -> bool {
     service.replicas.healthy > 0 && service.problems.iter().any(|problem| problem.kind.is_double_run())
+}
+
+pub(crate) fn is_down(service: &ServiceView) -> bool {
+    service.verdict.level == Severity::Critical && !service.serves_in_part()
+}
+
+fn word_site(
+    narrator: &Narrator<'_>,
+    state: &'static str,
+    name: &ServiceName,
+    site: &SiteView,
+) -> StatusLines {
+    let host = quote_text(&site.name);
+    let sentence = quote_text(&site.sentence);
+    let share = site.failed_percent.unwrap_or(100);
+    let (happened, advice) = if site.cause == Some(SiteCause::Certificate) {
+        (
+            forms!["Visitors refuse the certificate of {host}.", "Visitors refuse a certificate."],
+            advise_asking_why(narrator, name),
+        )
+    } else {
+        let logs = narrator.advise(
+            &Remedy::Logs(name.clone()),
+            &format!("read the output of {name}"),
+            "read its output",
+        );
+        (forms!["{host}: {share} % of requests fail.", "{share} % of a site's requests fail."], logs)
+    };
+    let cost = match &site.preceded_by {
+        Some(what) => {
+            let what = quote_text(what);
+            forms!["That began {what}.", "{name} runs, but its visitors get errors.", "Visitors get errors."]
+        }
+        None => forms!["{name} runs, but its visitors get errors.", "Visitors get errors."],
+    };
+    // The second line has what came before.
+    let whole =
+        if site.preceded_by.is_none() { forms!["{name}: {sentence}."] } else { FittedText::default() };
+    narrator.lines(state, whole.or(happened), cost, advice)
 }
 
 impl ServiceTopic {
@@ -278,7 +317,7 @@ pub(crate) fn word_failure(instance: &InstanceView) -> FittedText {
 
 fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
     let name = &service.name;
-    let is_down = service.verdict.level == Severity::Critical && !runs_twice(service);
+    let is_down = is_down(service) && !runs_twice(service);
     let state = if is_down { "DOWN" } else { "DEGRADED" };
     let data = || narrator.view.data_of(name);
     let find_problem = |kind: ProblemKind| service.problems.iter().find(|problem| problem.kind == kind);
@@ -296,6 +335,8 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
         let why = capitalize(&quote_text(why));
         let advice = forms!["{why}."].or(advise_asking_why(narrator, name));
         narrator.lines(state, word_pause(instance), word_health(service), advice)
+    } else if let Some(site) = service.find_troubled_site() {
+        word_site(narrator, state, name, site)
     } else if let Some(instance) = failing {
         let advice = match instance.node.as_ref().filter(|_| has_lost_lease(instance)) {
             Some(node) => {
@@ -338,11 +379,11 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
             _ if find_problem(ProblemKind::StrayUnit).is_some() => {
                 ("runs outside the cluster", forms!["Quorate will not stop that copy, or start another."])
             }
-            _ if !is_down && find_problem(ProblemKind::NoAnswer).is_some() => {
+            _ if service.replicas.healthy > 0 && find_problem(ProblemKind::NoAnswer).is_some() => {
                 ("does not answer other nodes", forms!["It runs, but its clients probably get no answer."])
             }
             _ if !is_down && find_problem(ProblemKind::FailedRequests).is_some() => {
-                ("fails all requests", forms!["It runs, but its visitors get only errors."])
+                ("fails requests", forms!["It runs, but its visitors get errors."])
             }
             _ if !is_down && find_problem(ProblemKind::UnfitStandby).is_some() => {
                 ("could not fail over", forms!["It runs, but would stay down if its node died."])

@@ -154,6 +154,11 @@ impl DataBackupsView {
         self.describe_pruning_failure().filter(|_| is_lasting)
     }
 
+    /// True if the backups themselves work, whether or not old ones can be removed.
+    pub(crate) fn is_on_schedule(&self, now: WallMs) -> bool {
+        self.failure.is_none() && !self.is_overdue(now)
+    }
+
     /// The trouble, or else a problem that is not worth an alert yet.
     pub fn describe_problem(&self, now: WallMs) -> Option<String> {
         self.describe_trouble(now).or_else(|| self.describe_pruning_failure())

@@ -450,6 +450,9 @@ pub struct ServiceView {
     /// The requests that the fronts have counted, if it has had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Arc<crate::TrafficView>>,
+    /// The verdict on each of its host names, if the cluster has an HTTPS front.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sites: Vec<crate::SiteView>,
     /// Its artifact and configurations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub assets: Vec<crate::AssetView>,

@@ -10,4 +10,5 @@ pub(crate) mod operations;
 pub(crate) mod primaries;
 pub(crate) mod releases;
 pub(crate) mod shutdowns;
+pub(crate) mod sites;
 pub(crate) mod traffic;

@@ -1,5 +1,6 @@
 //! Shows the certificates of a front: a name without one, or with one that is about to expire, degrades the service.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_model::certificates::{CertificateState, CertificatesReport, NameCertificate, PAIR_LABEL};
@@ -11,9 +12,10 @@ use quorate_state::ServiceRecord;
 use quorate_state::event::Severity;
 
 use crate::context::ViewContext;
-use crate::model::cluster::{Explanation, Headline, InstanceState, InstanceView, NextStepView};
+use crate::model::cluster::{Explanation, InstanceState, InstanceView, NextStepView, ServiceView};
+use crate::model::data::DataView;
+use crate::trouble::problem::{Problem, ProblemKind};
 use crate::wording::phrases::format_count;
-use crate::wording::words::VerdictWord;
 
 /// The reports of the running instances, worst first.
 fn list_reports<'a>(
@@ -55,39 +57,43 @@ fn find_absent_issuer(
     (is_needed && !is_healthy).then_some(issuer)
 }
 
-pub(crate) fn add_to_verdict(
+/// Lists the names that need an operator, each with its worst certificate.
+fn list_troubled<'a>(reports: &[&'a CertificatesReport], lacks_issuer: bool) -> Vec<&'a NameCertificate> {
+    let mut troubled = Vec::from_iter(reports.iter().flat_map(|report| &report.worst));
+    troubled.retain(|it| it.state.is_trouble() || (lacks_issuer && it.state == CertificateState::Awaited));
+    troubled.sort();
+    let mut names = BTreeSet::new();
+    troubled.retain(|it| names.insert(&it.name));
+    troubled
+}
+
+/// Each name is a problem of its own, so that a name which will never get a certificate hides no other.
+pub(crate) fn list_certificate_problems(
     ctx: &ViewContext<'_>,
-    record: &ServiceRecord,
+    row: &ServiceView,
     instances: &[Arc<InstanceView>],
-    verdict: &mut Headline,
-) {
+    _: &[Arc<DataView>],
+) -> Vec<Problem> {
+    let record = ctx.state.services.get(&row.name).filter(|it| it.spec.health.certificate_port.is_some());
+    let Some(record) = record else { return Vec::new() };
     let reports = list_reports(ctx, record, instances);
-    let Some(report) = reports.first() else { return };
-    let Some(worst) = report.worst.first() else { return };
     let absent_issuer = find_absent_issuer(ctx, record, &reports);
-    if !worst.state.is_trouble() && absent_issuer.is_none() {
-        return;
-    }
-    // The cause of the warning comes first, because a narrow screen shows only the start.
-    let trouble = describe_certificate(worst);
-    verdict.sentence = if verdict.level < Severity::Warning {
-        format!("{trouble}; {}", verdict.sentence)
-    } else {
-        format!("{}; {trouble}", verdict.sentence)
-    };
-    if report.troubled > 1 {
-        let others = format_count(report.troubled - 1, "more name needs", "more names need");
-        verdict.sentence = format!("{}; {others} a new certificate", verdict.sentence);
-    }
-    if let Some(issuer) = absent_issuer {
-        verdict.sentence =
-            format!("{}; no host gets a certificate until {issuer} is healthy", verdict.sentence);
-    }
-    if verdict.level < Severity::Warning {
-        verdict.word = VerdictWord::Degraded;
-    }
-    let has_expired = matches!(worst.state, CertificateState::Expired { .. });
-    verdict.level = verdict.level.max(if has_expired { Severity::Critical } else { Severity::Warning });
+    let clause = absent_issuer
+        .as_ref()
+        .map(|issuer| format!("; no host gets a certificate until {issuer} is healthy"));
+    let problem = |cause| Problem::of_service(&row.name, ProblemKind::Certificate, cause);
+    let mut problems =
+        Vec::from_iter(list_troubled(&reports, clause.is_some()).into_iter().map(|certificate| {
+            let has_expired = matches!(certificate.state, CertificateState::Expired { .. });
+            problem(describe_certificate(certificate) + clause.as_deref().unwrap_or_default())
+                .with_item(&certificate.name)
+                .with_level(if has_expired { Severity::Critical } else { Severity::Warning })
+        }));
+    let unlisted = reports.iter().map(|report| report.troubled.saturating_sub(report.worst.len())).max();
+    problems.extend(unlisted.filter(|count| *count > 0).map(|count| {
+        problem(format!("{} a new certificate", format_count(count, "more name needs", "more names need")))
+    }));
+    problems
 }
 
 pub(crate) fn add_to_explanation(
@@ -99,8 +105,8 @@ pub(crate) fn add_to_explanation(
     let reports = list_reports(ctx, record, instances);
     let Some(report) = reports.first() else { return };
     let absent_issuer = find_absent_issuer(ctx, record, &reports);
-    // The verdict has the worst one already.
-    let told = usize::from(report.troubled > 0 || absent_issuer.is_some());
+    // Those in trouble are among the problems, which only a node with a quorum lists.
+    let told = if ctx.can_decide() { list_troubled(&[report], absent_issuer.is_some()).len() } else { 0 };
     why.because.extend(describe_report(report).into_iter().skip(told));
     if let Some(issuer) = absent_issuer {
         let what = "each host copies the certificates that it lacks".to_owned();
@@ -134,7 +140,7 @@ pub(crate) fn describe_report(report: &CertificatesReport) -> Vec<String> {
     lines
 }
 
-fn describe_certificate(NameCertificate { state, name, failure }: &NameCertificate) -> String {
+pub(crate) fn describe_certificate(NameCertificate { state, name, failure }: &NameCertificate) -> String {
     let sentence = match *state {
         CertificateState::Expired { at } => {
             format!("the certificate of {name} expired at {}", format_utc(at))

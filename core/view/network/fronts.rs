@@ -6,7 +6,7 @@ use quorate_model::front::FrontProblem;
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::InstanceNote;
-use quorate_model::routes::list_wildcards;
+use quorate_model::routes::{HOST_LABEL, list_wildcards};
 use quorate_model::spec::ServiceSpec;
 use quorate_state::event::Severity;
 use quorate_state::{Act, Advice, advise};
@@ -19,7 +19,7 @@ use crate::wording::words::VerdictWord;
 
 /// True if the service's row may change while its own instances and record do not.
 pub(crate) fn depends_on_fronts(spec: &ServiceSpec) -> bool {
-    spec.health.certificate_port.is_some() || asks_more_of_fronts(spec)
+    spec.health.certificate_port.is_some() || !spec.route.is_empty() || spec.labels.contains_key(HOST_LABEL)
 }
 
 /// True if not every proxy can serve the service as its file asks.
@@ -61,11 +61,12 @@ pub(crate) fn list_front_problems(
     let mut problems = Vec::new();
     let reported = if row.spec.front.is_some() { list_reported(ctx, &row.name) } else { Vec::new() };
     for (problem, nodes) in reported {
-        let remedy = match problem {
-            FrontProblem::Refusing => "check the network between the nodes".to_owned(),
-            FrontProblem::NotLoaded { .. } => format!("see: quorate logs {}", row.name),
+        let (item, remedy) = match problem {
+            // It follows from a split or a lost node, whose message has named it.
+            FrontProblem::Refusing => (None, "check the network between the nodes".to_owned()),
+            FrontProblem::NotLoaded { .. } => (Some("routes"), format!("see: quorate logs {}", row.name)),
             FrontProblem::BadCertificate { secret, .. } => {
-                format!("store the chain and its key as the secret {secret}")
+                (Some(secret.as_str()), format!("store the chain and its key as the secret {secret}"))
             }
             // The check of the certificates decides when these begin to matter, and each instance shows them.
             FrontProblem::OrderFailed { .. } | FrontProblem::CopyFailed { .. } => continue,
@@ -74,10 +75,8 @@ pub(crate) fn list_front_problems(
             | FrontProblem::OtherRelease { .. } => continue,
         };
         let nodes = Vec::from_iter(nodes.into_iter().map(NodeId::as_str)).join(", ");
-        problems.push(
-            Problem::of_service(&row.name, ProblemKind::Front, format!("on {nodes}, {problem}"))
-                .with_remedy(remedy),
-        );
+        let found = Problem::of_service(&row.name, ProblemKind::Front, format!("on {nodes}, {problem}"));
+        problems.push(Problem { item: item.map(str::to_owned), ..found }.with_remedy(remedy));
     }
     if asks_more_of_fronts(&row.spec) && !row.stopped {
         problems.extend(list_route_problems(ctx, row));

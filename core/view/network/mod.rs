@@ -3,7 +3,6 @@
 pub(crate) mod address_trouble;
 pub(crate) mod addresses;
 pub(crate) mod certificates;
-pub(crate) mod failed_requests;
 pub(crate) mod fronts;
 pub(crate) mod link_problems;
 pub(crate) mod links;

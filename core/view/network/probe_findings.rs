@@ -26,7 +26,7 @@ pub(crate) struct ServiceFindings {
     /// The version that has answered all its probers.
     pub answering: Option<Version>,
     /// The entrances at which no prober gets an answer. One that does is enough, because the fault may be the other's.
-    unanswered: BTreeMap<Entrance, (NoAnswer, Vec<NodeId>)>,
+    pub unanswered: BTreeMap<Entrance, (NoAnswer, Vec<NodeId>)>,
     hung: Option<(SlotId, NodeId)>,
     unfit_standby: Option<UnfitStandby>,
     /// The worst that a host has found about the service's installed unit.
@@ -58,8 +58,7 @@ pub(crate) fn gather_findings(ctx: &ViewContext<'_>) -> ProbeFindings {
         for (entrance, why) in &report.unanswered {
             let has_failed = |its: &ProbeReport| its.unanswered.iter().any(|(other, _)| other == entrance);
             // A full report may have had no room for this entrance.
-            let agrees =
-                |its: &ProbeReport| has_failed(its) || !has_room_for(&its.unanswered, &entrance.service);
+            let agrees = |its: &ProbeReport| has_failed(its) || !has_room_for(&its.unanswered, entrance);
             let heard = || probers.of_entrance(entrance).filter_map(|node| Some((node, report_of(node)?)));
             let accusers =
                 Vec::from_iter(heard().filter(|(_, its)| has_failed(its)).map(|(node, _)| node.clone()));
@@ -137,7 +136,7 @@ pub(crate) fn list_probe_problems(
     hung.or(unanswered).into_iter().chain(unfit).collect()
 }
 
-fn describe_failure(entrance: &Entrance, why: NoAnswer, accusers: &[NodeId]) -> String {
+pub(crate) fn describe_failure(entrance: &Entrance, why: NoAnswer, accusers: &[NodeId]) -> String {
     let place = match &entrance.kind {
         EntranceKind::Route { front, name, .. } => format!("https://{name} through {front}"),
         EntranceKind::Port | EntranceKind::FloatingAddress | EntranceKind::OtherAddress => {

@@ -78,6 +78,7 @@ pub(crate) fn service_view(
         deleting: record.deleting,
         stopped: record.stopped,
         traffic: None,
+        sites: Vec::new(),
         nodes,
         spec: record.spec.clone(),
         runbook: record.spec.runbook.clone(),
@@ -167,7 +168,6 @@ fn service_headline(
     add_rollout_trouble(ctx.state, record, instances, &mut verdict);
     relations::add_to_verdict(ctx.state, record, &mut verdict);
     add_config_trouble(ctx, instances, &mut verdict);
-    certificates::add_to_verdict(ctx, record, instances, &mut verdict);
     add_reason_to_stay(ctx, name, instances, &mut verdict);
     verdict
 }

@@ -3,9 +3,10 @@
 use quorate_model::front::{FrontCounts, FrontSpec, TrafficLedger};
 
 use super::past_incidents::{fail_for, serve_web, watch};
+use super::recording::{RecordingNode, fold_records};
 use super::*;
+use crate::incidents::IncidentList;
 use crate::model::cluster::{FinishedView, InstanceState, ServiceView};
-use crate::trouble::incidents::{IncidentList, TroubleRecord, fold_incidents};
 use crate::{Problem, ProblemKind};
 
 fn at(second: u64) -> WallMs {
@@ -13,8 +14,8 @@ fn at(second: u64) -> WallMs {
 }
 
 /// Records 90 seconds, of which `change` may alter each view.
-fn record_views(scene: &Scene, change: impl Fn(u64, &mut ClusterView)) -> TroubleRecord {
-    let mut record = TroubleRecord::default();
+fn record_views(scene: &Scene, change: impl Fn(u64, &mut ClusterView)) -> RecordingNode {
+    let mut record = RecordingNode::default();
     for second in 0..90 {
         let mut view = scene.view(None);
         view.at = at(second);
@@ -46,7 +47,7 @@ fn visit(failing: std::ops::Range<u64>, unhealthy: std::ops::Range<u64>) -> Inci
     let web = slot("web/0").service;
     let mut fronts =
         ["n1", "n2", "n3"].map(|host| (id(host), FrontCounts::default(), TrafficLedger::default()));
-    let mut record = TroubleRecord::default();
+    let mut record = RecordingNode::default();
     for second in 0..150_u64 {
         let health = if unhealthy.contains(&second) { Health::Unhealthy } else { Health::Healthy };
         scene.report("web/0", "n2", token, InstancePhase::Running, health);
@@ -64,7 +65,7 @@ fn visit(failing: std::ops::Range<u64>, unhealthy: std::ops::Range<u64>) -> Inci
         let is_stored = watch(&mut scene, &mut record, 1);
         assert!(!is_stored || second < 130, "calm traffic is stored at {second}");
     }
-    fold_incidents(&[record.clone(), record.clone(), record], Vec::new())
+    fold_records(&[record.clone(), record.clone(), record])
 }
 
 #[test]
@@ -88,14 +89,14 @@ fn a_single_host_that_was_off_is_down_and_a_stopped_node_is_unknown() {
         let mut scene = Scene::new(&["n1"]);
         scene.deploy("web", "");
         scene.runs("web/0", "n1", InstancePhase::Running, Health::Healthy);
-        let mut record = TroubleRecord::default();
+        let mut record = RecordingNode::default();
         record.resume(&BootId("first".to_owned()), WallMs(0), WallMs(0));
         watch(&mut scene, &mut record, 1);
-        record = serde_json::from_str(&serde_json::to_string(&record).unwrap()).unwrap();
+        record.restart();
         record.resume(&BootId(boot.to_owned()), at(0), at(20));
         scene.at = at(50);
         watch(&mut scene, &mut record, 5);
-        let list = fold_incidents(&[record], Vec::new());
+        let list = fold_records(&[record]);
         let web = list.availability[&slot("web/0").service];
         assert_eq!((web.down_ms.0, web.unknown_ms.0, list.items.len()), expected);
     }
@@ -116,12 +117,12 @@ fn a_short_loss_of_the_quorum_is_one_incident_and_what_stopped_in_it_is_down() {
             }
         })
     });
-    let list = fold_incidents(&records, Vec::new());
+    let list = fold_records(&records);
     let items = Vec::from_iter(list.items.iter().map(|item| (item.kind.clone(), item.span.from)));
     assert_eq!(items, [(ProblemKind::NoQuorum, at(20))]);
     assert_eq!(list_seconds(&list), [(26, 35)]);
     // One node cannot know that the other two had no quorum.
-    assert_eq!(list_seconds(&fold_incidents(&records[..1], Vec::new())), [(32, 35)]);
+    assert_eq!(list_seconds(&fold_records(&records[..1])), [(32, 35)]);
 }
 
 #[test]
@@ -139,7 +140,7 @@ fn a_planned_pause_is_downtime_unless_the_service_is_a_step() {
                 row.finished = Some(FinishedView { well: true, at: AT, node: id("n2"), how: String::new() });
             }
         });
-        let list = fold_incidents(&[record], Vec::new());
+        let list = fold_records(&[record]);
         assert_eq!((list.availability[&slot("web/0").service].down_ms.0, list.items.len()), expected);
     }
 }
@@ -164,20 +165,21 @@ fn a_service_behind_a_front_is_down_while_the_front_is_away_or_cannot_reach_it()
             }
         })
     });
-    assert_eq!(list_seconds(&fold_incidents(&records, Vec::new())), [(10, 20), (50, 70)]);
+    assert_eq!(list_seconds(&fold_records(&records)), [(10, 20), (50, 70)]);
 }
 
 #[test]
 fn a_node_that_returns_does_not_overrule_one_that_stayed() {
     let (mut scene, token) = serve_web();
     let stayed = record_views(&scene, |_, _| {});
-    let mut returned = TroubleRecord::default();
+    let mut returned = RecordingNode::default();
     watch(&mut scene, &mut returned, 5);
+    returned.restart();
     returned.interrupt(at(5));
     scene.at = at(40);
     fail_for(&mut scene, token, &mut returned, 4);
     watch(&mut scene, &mut returned, 5);
-    assert!(list_seconds(&fold_incidents(&[returned, stayed], Vec::new())).is_empty());
+    assert!(list_seconds(&fold_records(&[returned, stayed])).is_empty());
 }
 
 #[test]
@@ -203,7 +205,7 @@ fn the_last_hour_shows_a_slow_first_deploy_as_planned_work() {
 #[test]
 fn the_cause_of_a_crash_gets_the_output_that_arrives_later() {
     let (mut scene, token) = serve_web();
-    let mut record = TroubleRecord::default();
+    let mut record = RecordingNode::default();
     watch(&mut scene, &mut record, 5);
     scene.report("web/0", "n2", token, InstancePhase::Running, Health::Unhealthy);
     watch(&mut scene, &mut record, 3);
@@ -211,7 +213,7 @@ fn the_cause_of_a_crash_gets_the_output_that_arrives_later() {
     let row = Arc::make_mut(view.instances.get_mut(&format!("web/0@{token}")).unwrap());
     row.output = vec!["no such table".to_owned()];
     record.add_view(&view);
-    assert!(fold_incidents(&[record], Vec::new()).items[0].cause.ends_with("no such table"));
+    assert!(fold_records(&[record]).items[0].cause.ends_with("no such table"));
 }
 
 fn add_web_problem(view: &mut ClusterView, kind: ProblemKind, is_quiet: bool) {
@@ -229,7 +231,7 @@ fn a_pause_that_the_front_bridged_is_no_downtime_unless_a_visitor_left_or_it_was
         let (mut scene, token) = serve_web();
         let web = slot("web/0").service;
         let (mut counts, mut ledger) = (FrontCounts::default(), TrafficLedger::default());
-        let mut record = TroubleRecord::default();
+        let mut record = RecordingNode::default();
         for second in 0..60 {
             scene.at = at(second);
             let is_paused = (20..29).contains(&second);
@@ -251,7 +253,7 @@ fn a_pause_that_the_front_bridged_is_no_downtime_unless_a_visitor_left_or_it_was
             }
             record.add_view(&view);
         }
-        let list = fold_incidents(&[record], Vec::new());
+        let list = fold_records(&[record]);
         assert_eq!(list_seconds(&list), expected);
         assert_eq!(list.items.len(), expected.len());
     }
@@ -261,10 +263,10 @@ fn a_pause_that_the_front_bridged_is_no_downtime_unless_a_visitor_left_or_it_was
 fn a_hang_counts_from_its_beginning_despite_a_recent_start_and_a_restart_of_the_node() {
     for (is_restarted, from) in [(true, 22), (false, 67)] {
         let (scene, token) = serve_web();
-        let mut record = TroubleRecord::default();
+        let mut record = RecordingNode::default();
         for second in 0..180 {
             if is_restarted && second == 60 {
-                record = serde_json::from_str(&serde_json::to_string(&record).unwrap()).unwrap();
+                record.restart();
                 record.interrupt(at(59));
             }
             let mut view = scene.view(None);
@@ -275,7 +277,7 @@ fn a_hang_counts_from_its_beginning_despite_a_recent_start_and_a_restart_of_the_
             }
             record.add_view(&view);
         }
-        let list = fold_incidents(&[record], Vec::new());
+        let list = fold_records(&[record]);
         assert_eq!(list_seconds(&list), [(from, 170)]);
         assert!(list.items[0].describe_impact().starts_with("web did not answer for"));
     }

@@ -53,6 +53,37 @@ fn a_host_that_cannot_get_the_certificates_of_the_others_degrades_the_front() {
 }
 
 #[test]
+fn an_expired_certificate_is_an_outage_of_its_service_and_one_that_never_came_is_not() {
+    use super::recording::{RecordingNode, fold_records};
+    use crate::SiteState::{Down, FailingInPart};
+
+    let valid = CertificateState::Valid { until: WallMs(AT.0 * 2) };
+    let expired = CertificateState::Expired { at: AT + Millis(10_000) };
+    for (states, expected, seconds) in [
+        ([expired, expired], Down, 60),
+        ([expired, valid], FailingInPart, 30),
+        ([CertificateState::Missing; 2], Down, 0),
+    ] {
+        let mut s = deploy_front(&["n1", "n2"]);
+        s.deploy("web", "labels: {host: shop.example}");
+        for (at, on) in [("front/0", "n1"), ("front/1", "n2"), ("web/0", "n1"), ("issuer/0", "n1")] {
+            s.runs(at, on, InstancePhase::Running, Health::Healthy);
+        }
+        let mut record = RecordingNode::default();
+        for second in 0..=70 {
+            for ((at, on), state) in [("front/0", "n1"), ("front/1", "n2")].into_iter().zip(states) {
+                report_certificate(&mut s, at, on, if second < 10 { valid } else { state });
+            }
+            s.at = AT + Millis(second * 1_000);
+            record.add_view(&s.view(None));
+        }
+        let web = slot("web/0").service;
+        assert_eq!(s.view(None).services[&web].sites[0].state, expected);
+        assert_eq!(fold_records(&[record]).availability[&web].down_ms, Millis(seconds * 1_000), "{states:?}");
+    }
+}
+
+#[test]
 fn the_morning_has_the_earliest_expiry_of_a_site() {
     let mut s = deploy_front(&["n1", "n2"]);
     s.deploy("web", "labels: {host: 'new.example, shop.example'}");

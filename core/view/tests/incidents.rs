@@ -1,31 +1,31 @@
 //! Tests which messages the incident tracker sends, and when.
 
 use quorate_model::config::NotifyConfig;
-use quorate_model::front::{HostTraffic, RequestStreak};
 use quorate_model::level::FeatureLevel;
 use quorate_state::incident::IncidentStatus::{self, Better, Firing, Resolved, Worse};
 use quorate_state::incident_ledger::IncidentMessage;
 
+use super::recording::continue_log;
 use super::*;
 use crate::{IncidentStep, IncidentTracker, NodeState, NodeView, Problem, ProblemKind, ServiceView};
 
 /// The leader n1 of three nodes with receivers. The services `api` and `web` are healthy.
-struct WatchingNode {
-    view: ClusterView,
-    state: State,
+pub(super) struct WatchingNode {
+    pub view: ClusterView,
+    pub state: State,
     tracker: IncidentTracker,
     is_receiver_broken: bool,
-    inbox: Vec<IncidentMessage>,
+    pub inbox: Vec<IncidentMessage>,
 }
 
 impl WatchingNode {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let mut scene = Scene::new(&["n1", "n2", "n3"]);
         for name in ["api", "web"] {
             scene.deploy(name, "");
             scene.runs(&format!("{name}/0"), "n2", InstancePhase::Running, Health::Healthy);
         }
-        scene.state.level = FeatureLevel::V0_13;
+        scene.state.level = FeatureLevel::V0_14;
         let mut view = scene.view(None);
         // Only the counts of replicas say what serves.
         view.instances.clear();
@@ -44,10 +44,11 @@ impl WatchingNode {
     }
 
     /// Shows the view to the tracker once a second, and returns the statuses of the messages that arrive.
-    fn watch(&mut self, seconds: u64) -> Vec<IncidentStatus> {
+    pub fn watch(&mut self, seconds: u64) -> Vec<IncidentStatus> {
         let known = self.inbox.len();
         for _ in 0..seconds {
             self.view.at.0 += 1_000;
+            self.view = continue_log(&mut self.view.problem_log.clone(), &self.view);
             while let Some(step) = self.tracker.next_step(&self.view, &self.state, BootMs(self.view.at.0)) {
                 self.take_step(step);
             }
@@ -82,17 +83,17 @@ impl WatchingNode {
         }
     }
 
-    fn service(&mut self, name: &str) -> &mut ServiceView {
+    pub fn service(&mut self, name: &str) -> &mut ServiceView {
         Arc::make_mut(&mut self.view.services[&name.parse::<ServiceName>().unwrap()])
     }
 
-    fn set_down(&mut self, name: &str, is_down: bool) {
+    pub fn set_down(&mut self, name: &str, is_down: bool) {
         let service = self.service(name);
         service.replicas.healthy = u32::from(!is_down);
         service.verdict.level = if is_down { Severity::Critical } else { Severity::Ok };
     }
 
-    fn set_state_of_n2(&mut self, state: NodeState) {
+    pub fn set_state_of_n2(&mut self, state: NodeState) {
         Arc::make_mut(&mut self.view.nodes[&id("n2")]).state = state;
     }
 
@@ -131,15 +132,16 @@ impl WatchingNode {
     fn reboot_alone(&mut self, seconds: u64) {
         self.tracker =
             IncidentTracker::new(&NotifyConfig::default(), None, self.tracker.last_sight().cloned());
+        self.view.problem_log = Default::default();
         self.view.at.0 += seconds * 1_000;
         Arc::make_mut(&mut self.view.nodes[&id("n1")]).boot_id = BootId("next".to_owned());
     }
 
-    fn last(&self) -> &IncidentMessage {
+    pub fn last(&self) -> &IncidentMessage {
         self.inbox.last().unwrap()
     }
 
-    fn title(&self) -> &str {
+    pub fn title(&self) -> &str {
         &self.last().incident.notification.summary
     }
 
@@ -149,7 +151,7 @@ impl WatchingNode {
     }
 
     /// The services that the last message calls down, and those that it calls recovered.
-    fn last_news(&self) -> [String; 2] {
+    pub fn last_news(&self) -> [String; 2] {
         let news = &self.last().news;
         [&news.down, &news.recovered]
             .map(|names| Vec::from_iter(names.iter().map(ServiceName::as_str)).join(" "))
@@ -169,7 +171,7 @@ fn wording_a_dead_host_is_one_message_and_its_services_recover_without_it() {
     node.watch(5);
     node.set_down("api", false);
     assert_eq!(node.watch(100), [Better]);
-    assert_eq!(node.last().incident.notification.summary, "api and web are up again after 49 s");
+    assert_eq!(node.last().incident.notification.summary, "api and web are up again after 50 s");
     assert_eq!(node.last_news(), ["", "api web"]);
     node.set_state_of_n2(NodeState::Alive);
     assert_eq!(node.watch(100), [Resolved]);
@@ -181,6 +183,7 @@ fn each_outage_is_told_while_a_warning_of_the_same_service_is_open() {
     for level in [FeatureLevel::V0_12, FeatureLevel::V0_13] {
         let mut node = WatchingNode::new();
         node.state.level = level;
+        node.view.cluster.level = level;
         let web = node.service("web");
         web.problems.push(Problem::of_service(&web.name, ProblemKind::UnfitStandby, "no room".to_owned()));
         assert_eq!(node.watch(40), [Firing]);
@@ -414,25 +417,6 @@ fn a_recovery_waits_for_no_other_and_the_next_fall_is_told() {
 }
 
 #[test]
-fn a_healthy_service_is_told_as_down_if_no_front_gets_an_answer() {
-    for (failed_at_n2, expected) in [(0, vec![]), (9, vec![Firing])] {
-        let mut scene = Scene::new(&["n1", "n2", "n3"]);
-        scene.deploy("web", "");
-        scene.runs("web/0", "n2", InstancePhase::Running, Health::Healthy);
-        let web = slot("web/0").service;
-        for (host, failed) in [("n1", 9), ("n2", failed_at_n2)] {
-            let streaks = vec![RequestStreak { from: scene.at, until: scene.at + Millis(12_000), failed }];
-            let traffic = [(web.clone(), HostTraffic { streaks, ..HostTraffic::default() })];
-            scene.observed.nodes.get_mut(&id(host)).unwrap().report.traffic = Some(Arc::new(traffic.into()));
-        }
-        let mut node = WatchingNode::new();
-        node.service("web").clone_from(&scene.view(None).services[&web]);
-        assert_eq!(node.watch(25), expected);
-        assert!(node.inbox.iter().all(|message| message.news.down.contains(&web)));
-    }
-}
-
-#[test]
 fn a_job_that_keeps_failing_is_told_three_times_and_then_hourly() {
     let mut scene = Scene::new(&["n1"]);
     scene.state.level = FeatureLevel::V0_13;
@@ -474,21 +458,6 @@ fn wording_outages_with_one_cause_share_a_line_and_titles_leave_nothing_out() {
     node.service("web").problems.clear();
     assert_eq!(node.watch(40), [Better]);
     assert!(node.title().ends_with("; api is still down"), "{}", node.title());
-}
-
-#[test]
-fn wording_a_failed_probe_is_one_warning_while_visitors_are_answered() {
-    let mut node = WatchingNode::new();
-    node.add_problem("web", ProblemKind::NoAnswer, "status 502");
-    let streaks =
-        vec![RequestStreak { from: node.view.at, until: node.view.at + Millis(100_000), failed: 0 }];
-    let traffic = Arc::make_mut(node.service("web").traffic.get_or_insert_default());
-    traffic.hosts.insert(id("n1"), HostTraffic { streaks, ..HostTraffic::default() });
-    assert_eq!(node.watch(100), [Firing]);
-    assert_eq!(node.last().incident.notification.level, Severity::Warning);
-    node.service("web").problems.clear();
-    assert_eq!(node.watch(100), [Resolved]);
-    assert!(node.title().starts_with("web is healthy again"), "{}", node.title());
 }
 
 #[test]

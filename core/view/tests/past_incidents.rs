@@ -7,10 +7,11 @@ use quorate_model::primary::{MemberProblem, MemberProblemKind};
 use quorate_model::reach::LinkFault;
 
 use super::problems::fill_disk;
+use super::recording::{RecordingNode, fold_records};
 use super::*;
+use crate::incidents::{IncidentList, TimeSpan};
 use crate::model::cluster::{EventView, InstanceState, ServiceView};
 use crate::model::primaries::{PrimaryPhase, PrimaryView, ServiceMemberView};
-use crate::trouble::incidents::{IncidentList, TimeSpan, TroubleRecord, fold_incidents};
 use crate::{Problem, ProblemKind};
 
 pub(super) fn serve_web() -> (Scene, Token) {
@@ -20,17 +21,17 @@ pub(super) fn serve_web() -> (Scene, Token) {
     (scene, token)
 }
 
-fn begin_record(scene: &Scene) -> TroubleRecord {
-    let mut record = TroubleRecord::default();
+fn begin_record(scene: &Scene) -> RecordingNode {
+    let mut record = RecordingNode::default();
     record.add_view(&scene.view(None));
     record
 }
 
 /// Records 20 calm seconds, 20 with the changed view, and 20 calm ones.
-fn record_change(scene: &Scene, change: impl FnOnce(&mut ClusterView)) -> TroubleRecord {
+fn record_change(scene: &Scene, change: impl FnOnce(&mut ClusterView)) -> RecordingNode {
     let mut views = [scene.view(None), scene.view(None)];
     change(&mut views[1]);
-    let mut record = TroubleRecord::default();
+    let mut record = RecordingNode::default();
     for second in 0..60_usize {
         let view = &mut views[second / 20 % 2];
         view.at = AT + Millis(second as u64 * 1_000);
@@ -47,7 +48,7 @@ fn add_problem<'a>(view: &'a mut ClusterView, service: &str, kind: ProblemKind) 
 }
 
 /// Records a view each second, and returns true if any of them had to be stored.
-pub(super) fn watch(scene: &mut Scene, record: &mut TroubleRecord, seconds: u64) -> bool {
+pub(super) fn watch(scene: &mut Scene, record: &mut RecordingNode, seconds: u64) -> bool {
     let mut has_changed = false;
     for _ in 0..seconds {
         has_changed |= record.add_view(&scene.view(None));
@@ -56,7 +57,7 @@ pub(super) fn watch(scene: &mut Scene, record: &mut TroubleRecord, seconds: u64)
     has_changed
 }
 
-pub(super) fn fail_for(scene: &mut Scene, token: Token, record: &mut TroubleRecord, seconds: u64) {
+pub(super) fn fail_for(scene: &mut Scene, token: Token, record: &mut RecordingNode, seconds: u64) {
     scene.report("web/0", "n2", token, InstancePhase::Running, Health::Unhealthy);
     watch(scene, record, seconds);
     scene.report("web/0", "n2", token, InstancePhase::Running, Health::Healthy);
@@ -70,16 +71,16 @@ fn list_downtimes(list: &IncidentList) -> Vec<(ProblemKind, u64)> {
 #[test]
 fn a_calm_cluster_has_nothing_to_store() {
     let (mut scene, _) = serve_web();
-    let mut record = TroubleRecord::default();
+    let mut record = RecordingNode::default();
     assert!(watch(&mut scene, &mut record, 1));
     assert!(!watch(&mut scene, &mut record, 100));
-    assert!(fold_incidents(&[record], Vec::new()).items.is_empty());
+    assert!(fold_records(&[record]).items.is_empty());
 }
 
 #[test]
 fn a_first_start_is_no_downtime_and_a_blip_counts_but_is_not_listed() {
     let mut scene = Scene::new(&["n1", "n2", "n3"]);
-    let mut record = TroubleRecord::default();
+    let mut record = RecordingNode::default();
     watch(&mut scene, &mut record, 1);
     scene.deploy("web", "");
     let token = scene.runs("web/0", "n2", InstancePhase::Running, Health::Unhealthy);
@@ -87,7 +88,7 @@ fn a_first_start_is_no_downtime_and_a_blip_counts_but_is_not_listed() {
         fail_for(&mut scene, token, &mut record, seconds);
         watch(&mut scene, &mut record, 60);
     }
-    let list = fold_incidents(&[record], Vec::new());
+    let list = fold_records(&[record]);
     assert_eq!(list_downtimes(&list), []);
     assert_eq!(list.availability[&slot("web/0").service].down_ms, Millis(1_000));
 }
@@ -95,7 +96,7 @@ fn a_first_start_is_no_downtime_and_a_blip_counts_but_is_not_listed() {
 #[test]
 fn a_warning_is_watched_closely_only_at_first() {
     let (mut scene, _) = serve_web();
-    let mut record = TroubleRecord::default();
+    let mut record = RecordingNode::default();
     fill_disk(&mut scene);
     let awaited = [60, 600].map(|seconds| {
         watch(&mut scene, &mut record, seconds);
@@ -107,12 +108,12 @@ fn a_warning_is_watched_closely_only_at_first() {
 #[test]
 fn a_lost_node_is_one_incident_that_begins_at_its_last_heartbeat() {
     let (mut scene, _) = serve_web();
-    let mut record = TroubleRecord::default();
+    let mut record = RecordingNode::default();
     watch(&mut scene, &mut record, 20);
     scene.silent("n2", 6_000);
     scene.lose("n2");
     watch(&mut scene, &mut record, 11);
-    let list = fold_incidents(&[record.clone(), record], Vec::new());
+    let list = fold_records(&[record.clone(), record]);
     assert_eq!(list_downtimes(&list), [(ProblemKind::NodeLost, 16_000)]);
     assert!(list.items[0].ongoing);
     assert!(list.items[0].changes.iter().any(|change| change.by.as_deref() == Some("alice")));
@@ -122,7 +123,7 @@ fn a_lost_node_is_one_incident_that_begins_at_its_last_heartbeat() {
 fn a_failover_between_two_views_is_downtime_and_a_move_from_a_live_node_is_not() {
     for (is_lost, expected) in [(true, vec![(ProblemKind::NodeLost, 7_000)]), (false, Vec::new())] {
         let (mut before, _) = serve_web();
-        let mut record = TroubleRecord::default();
+        let mut record = RecordingNode::default();
         watch(&mut before, &mut record, 20);
         let mut after = Scene::new(&["n1", "n2", "n3"]);
         after.at = before.at;
@@ -137,21 +138,21 @@ fn a_failover_between_two_views_is_downtime_and_a_move_from_a_live_node_is_not()
         record.add_view(&view);
         after.at = after.at + Millis(1_000);
         watch(&mut after, &mut record, 10);
-        assert_eq!(list_downtimes(&fold_incidents(&[record], Vec::new())), expected);
+        assert_eq!(list_downtimes(&fold_records(&[record])), expected);
     }
 }
 
 #[test]
 fn an_old_warning_is_not_blamed_and_an_outage_that_returns_soon_is_one_incident() {
     let (mut scene, token) = serve_web();
-    let mut record = TroubleRecord::default();
+    let mut record = RecordingNode::default();
     fill_disk(&mut scene);
     watch(&mut scene, &mut record, 60);
     for calm_seconds in [10, 60, 1] {
         fail_for(&mut scene, token, &mut record, 5);
         watch(&mut scene, &mut record, calm_seconds);
     }
-    let list = fold_incidents(&[record], Vec::new());
+    let list = fold_records(&[record]);
     assert_eq!(
         list_downtimes(&list),
         [(ProblemKind::Down, 5_000), (ProblemKind::Down, 10_000), (ProblemKind::Disk, 0)]
@@ -165,18 +166,19 @@ fn the_time_of_a_restart_is_unknown_unless_another_node_observed_it() {
     let (mut scene, token) = serve_web();
     let mut restarted = begin_record(&scene);
     fail_for(&mut scene, token, &mut restarted, 1);
+    restarted.restart();
     restarted.interrupt(AT + Millis(5_000));
     scene.at = AT + Millis(45_000);
     fail_for(&mut scene, token, &mut restarted, 5);
     watch(&mut scene, &mut restarted, 1);
-    let alone = fold_incidents(std::slice::from_ref(&restarted), Vec::new());
+    let alone = fold_records(std::slice::from_ref(&restarted));
     assert_eq!(list_downtimes(&alone), [(ProblemKind::Down, 10_000)]);
     assert_eq!(alone.items[0].unknown, [TimeSpan { from: AT + Millis(5_000), until: AT + Millis(45_000) }]);
 
     scene.at = AT;
     let mut other = begin_record(&scene);
     fail_for(&mut scene, token, &mut other, 50);
-    let both = fold_incidents(&[restarted, other], Vec::new());
+    let both = fold_records(&[restarted, other]);
     assert_eq!(list_downtimes(&both), [(ProblemKind::Down, 50_000)]);
     assert!(both.items[0].unknown.is_empty() && !both.items[0].ongoing);
 }
@@ -193,7 +195,7 @@ fn forgotten_outages_become_unknown_time() {
         view.at = AT + Millis(second as u64 * 1_000);
         record.add_view(view);
     }
-    let web = fold_incidents(&[record], Vec::new()).availability[&slot("web/0").service];
+    let web = fold_records(&[record]).availability[&slot("web/0").service];
     assert_eq!((web.down_ms.0, web.unknown_ms.0), (2_000_000, 199_000));
 }
 
@@ -202,7 +204,7 @@ fn a_programs_words_stay_text_in_markdown() {
     let (mut scene, token) = serve_web();
     let mut record = begin_record(&scene);
     fail_for(&mut scene, token, &mut record, 1);
-    let mut report = fold_incidents(&[record], Vec::new()).items.remove(0);
+    let mut report = fold_records(&[record]).items.remove(0);
     report.cause = "`<b>\n# [a](b)".to_owned();
     assert!(report.to_markdown().contains(" `` `<b> # [a](b) ``\n"));
 }
@@ -218,7 +220,7 @@ fn services_that_fail_at_once_are_one_incident_only_if_one_depends_on_the_other(
             add_problem(view, "web", ProblemKind::Degraded);
             add_problem(view, "api", ProblemKind::Degraded);
         });
-        assert_eq!(fold_incidents(&[record], Vec::new()).items.len(), count, "{keys}");
+        assert_eq!(fold_records(&[record]).items.len(), count, "{keys}");
     }
 }
 
@@ -230,7 +232,7 @@ fn a_lost_node_explains_no_failure_elsewhere_and_a_namesake_is_not_its_change() 
     scene.lose("n3");
     watch(&mut scene, &mut record, 3);
     fail_for(&mut scene, token, &mut record, 6);
-    let list = fold_incidents(&[record], Vec::new());
+    let list = fold_records(&[record]);
     assert_eq!(list_downtimes(&list), [(ProblemKind::Down, 5_000), (ProblemKind::NodeLost, 0)]);
     let subjects = Vec::from_iter(list.items[1].changes.iter().map(|change| &change.subject));
     assert_eq!(subjects, [&EventSubject::Node(id("n3"))]);
@@ -243,14 +245,14 @@ fn a_service_that_kept_running_on_a_cut_off_node_was_not_down() {
         view.me = id("n2");
         view.standing.quorum = false;
     });
-    let mut other = TroubleRecord::default();
+    let mut other = RecordingNode::default();
     watch(&mut scene, &mut other, 24);
     let mut heard_again = scene.view(None);
     scene.silent("n2", 6_000);
     scene.lose("n2");
     watch(&mut scene, &mut other, 16);
-    let measure = |records: &[TroubleRecord]| {
-        let web = fold_incidents(records, Vec::new()).availability[&slot("web/0").service];
+    let measure = |records: &[RecordingNode]| {
+        let web = fold_records(records).availability[&slot("web/0").service];
         (web.down_ms.0, web.unknown_ms.0)
     };
     assert_eq!(measure(std::slice::from_ref(&other)), (21_000, 0));
@@ -275,10 +277,7 @@ fn an_outage_ends_before_the_minimum_uptime() {
         view.at = scene.at + Millis(second * 1_000);
         record.add_view(&view);
     }
-    assert_eq!(
-        fold_incidents(&[record], Vec::new()).availability[&slot("web/0").service].down_ms,
-        Millis(5_000)
-    );
+    assert_eq!(fold_records(&[record]).availability[&slot("web/0").service].down_ms, Millis(5_000));
 }
 
 fn serve_as_primary() -> PrimaryView {
@@ -310,7 +309,7 @@ fn the_crash_of_a_primary_is_listed_however_short_it_was_and_a_switchover_is_not
         record.add_view(&view);
         scene.at = scene.at + Millis(1_000);
         watch(&mut scene, &mut record, 5);
-        assert_eq!(fold_incidents(&[record], Vec::new()).items.len(), entries);
+        assert_eq!(fold_records(&[record]).items.len(), entries);
     }
 }
 
@@ -329,7 +328,7 @@ fn a_database_is_down_until_its_address_has_followed_the_primary() {
                 trouble: None,
             }];
         });
-        let list = fold_incidents(&[record], Vec::new());
+        let list = fold_records(&[record]);
         assert_eq!(list.availability[&slot("web/0").service].down_ms, Millis(down_ms), "{holder}");
     }
 }
@@ -358,7 +357,7 @@ fn failed_probes_and_a_lock_count_from_before_they_were_reported() {
     let locked =
         record_change(&scene, |view| add_problem(view, "web", ProblemKind::Degraded).primary = Some(primary));
     for (record, time) in [(unanswered, Millis(28_000)), (locked, Millis(35_000))] {
-        let list = fold_incidents(&[record], Vec::new());
+        let list = fold_records(&[record]);
         assert_eq!(list.items[0].affected[0].unanswered_ms, time);
         assert_eq!(list.availability[&slot("web/0").service].down_ms, time);
     }
@@ -373,7 +372,7 @@ fn a_promotion_that_gives_up_writes_is_listed_once() {
         let event = EventView { at: AT + Millis(20_000), subject, text, ..(*view.events[0]).clone() };
         view.events.push(Arc::new(event));
     });
-    let list = fold_incidents(&[record.clone(), record], Vec::new());
+    let list = fold_records(&[record.clone(), record]);
     assert_eq!(Vec::from_iter(list.items.iter().map(|item| item.lost_writes.len())), [1]);
 }
 
@@ -385,7 +384,7 @@ fn the_trouble_of_an_address_holder_belongs_to_its_service() {
         let row = add_problem(view, "holder", ProblemKind::Degraded);
         Arc::make_mut(&mut row.spec).origin.address_of = Some(slot("web/0").service);
     });
-    let list = fold_incidents(&[record], Vec::new());
+    let list = fold_records(&[record]);
     assert_eq!(list.items[0].affected[0].name(), "web");
     assert!(list.items.iter().flat_map(|item| &item.affected).all(|it| it.name() == "web"), "{list:?}");
 }
@@ -396,16 +395,16 @@ fn a_new_service_that_still_lacks_a_replica_has_only_its_outage_listed() {
     scene.deploy("web", "replicas: 2");
     let token = scene.runs("web/0", "n2", InstancePhase::Running, Health::Healthy);
     scene.runs("web/1", "n3", InstancePhase::Running, Health::Unhealthy);
-    let mut record = TroubleRecord::default();
+    let mut record = RecordingNode::default();
     watch(&mut scene, &mut record, 60);
     fail_for(&mut scene, token, &mut record, 5);
     watch(&mut scene, &mut record, 1);
-    assert_eq!(list_downtimes(&fold_incidents(&[record], Vec::new())), [(ProblemKind::Down, 5_000)]);
+    assert_eq!(list_downtimes(&fold_records(&[record])), [(ProblemKind::Down, 5_000)]);
 }
 
 fn lose_host_with_faults(faults: [LinkFault; 2]) -> Vec<(ProblemKind, u64)> {
     let (mut scene, _) = serve_web();
-    let mut record = TroubleRecord::default();
+    let mut record = RecordingNode::default();
     watch(&mut scene, &mut record, 20);
     scene.silent("n2", 6_000);
     scene.lose("n2");
@@ -419,7 +418,7 @@ fn lose_host_with_faults(faults: [LinkFault; 2]) -> Vec<(ProblemKind, u64)> {
     }
     record.add_view(&view);
     watch(&mut scene, &mut record, 11);
-    list_downtimes(&fold_incidents(&[record], Vec::new()))
+    list_downtimes(&fold_records(&[record]))
 }
 
 #[test]
@@ -451,7 +450,7 @@ fn an_outage_without_a_health_check_lasts_until_the_port_opens_if_it_ever_does()
             record.add_view(&view);
             record.add_listeners(&view, |_| second >= opens_after);
         }
-        assert_eq!(list_downtimes(&fold_incidents(&[record], Vec::new())), [(ProblemKind::Down, down_ms)]);
+        assert_eq!(list_downtimes(&fold_records(&[record])), [(ProblemKind::Down, down_ms)]);
     }
 }
 
@@ -470,7 +469,7 @@ fn requests_through_a_front_fail_until_the_minimum_uptime() {
         scene.at = scene.at + Millis(1_000);
     }
     watch(&mut scene, &mut record, 9);
-    let list = fold_incidents(&[record], Vec::new());
+    let list = fold_records(&[record]);
     assert_eq!(list_downtimes(&list), [(ProblemKind::Down, 3_000)]);
     assert_eq!(list.items[0].affected[0].unanswered_ms, Millis(5_000));
 }
@@ -488,7 +487,7 @@ fn a_short_silence_that_stops_no_service_is_not_listed() {
         watch(&mut scene, &mut record, seconds);
         calm.at = scene.at;
         record.add_view(&calm);
-        assert_eq!(fold_incidents(&[record], Vec::new()).items.len(), count);
+        assert_eq!(fold_records(&[record]).items.len(), count);
     }
 }
 
@@ -496,7 +495,7 @@ fn a_short_silence_that_stops_no_service_is_not_listed() {
 fn an_outage_that_only_a_node_saw_as_it_was_being_cut_off_does_not_count() {
     let (mut scene, token) = serve_web();
     let other = record_change(&scene, |_| {});
-    let mut own = TroubleRecord::default();
+    let mut own = RecordingNode::default();
     watch(&mut scene, &mut own, 20);
     fail_for(&mut scene, token, &mut own, 4);
     let mut cut_off = scene.view(None);
@@ -505,9 +504,8 @@ fn an_outage_that_only_a_node_saw_as_it_was_being_cut_off_does_not_count() {
         cut_off.at = scene.at + Millis(second * 1_000);
         own.add_view(&cut_off);
     }
-    let measure = |records: &[TroubleRecord]| {
-        fold_incidents(records, Vec::new()).availability[&slot("web/0").service].down_ms
-    };
+    let measure =
+        |records: &[RecordingNode]| fold_records(records).availability[&slot("web/0").service].down_ms;
     assert_eq!(measure(std::slice::from_ref(&own)), Millis(4_000));
     assert_eq!(measure(&[own, other]), Millis(0));
 }

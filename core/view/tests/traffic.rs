@@ -2,8 +2,8 @@
 
 use quorate_model::front::{FrontCounts, RequestCounts, TRAFFIC_STEP, TrafficLedger};
 
+use super::recording::{RecordingNode, fold_records};
 use super::*;
-use crate::trouble::incidents::{TroubleRecord, fold_incidents};
 
 /// Lets n1 and n3 each report these counts for `web`.
 fn report_counts(scene: &mut Scene, ledger: &mut TrafficLedger, counts: RequestCounts) {
@@ -44,7 +44,7 @@ fn an_incident_has_its_own_failed_requests_once() {
     let token = scene.runs("web/0", "n2", InstancePhase::Running, Health::Healthy);
     let mut ledger = TrafficLedger::default();
     let mut counts = RequestCounts::default();
-    let mut record = TroubleRecord::default();
+    let mut record = RecordingNode::default();
     let mut records = Vec::new();
     for step in 0..80 {
         let is_down = (20..60).contains(&step);
@@ -60,7 +60,7 @@ fn an_incident_has_its_own_failed_requests_once() {
         }
         scene.at = scene.at + TRAFFIC_STEP;
     }
-    let list = fold_incidents(&records, Vec::new());
+    let list = fold_records(&records);
     let rows = list.items.iter().flat_map(|report| &report.affected);
     assert_eq!(rows.map(|row| row.failed_requests).sum::<u64>(), 2 * 40);
 }

@@ -77,12 +77,10 @@ fn fold_problems(view: &ClusterView, problems: Vec<Problem>) -> Option<Alert> {
     {
         text += &format!("; its runbook says: {runbook}");
     }
-    // These problems are warnings, until the notifier finds that they amount to an outage.
+    // A failed probe of a service without visitors is a warning, until it has lasted for long enough to be an outage.
     let told = view.cluster.incident.as_ref().and_then(|incident| incident.told.get(&worst.key));
     let is_told_as_down = told == Some(&Severity::Critical)
-        && problems
-            .iter()
-            .any(|problem| matches!(problem.kind, ProblemKind::NoAnswer | ProblemKind::FailedRequests));
+        && problems.iter().any(|problem| problem.kind == ProblemKind::NoAnswer);
     Some(Alert {
         key: worst.key.clone(),
         level: if is_told_as_down { Severity::Critical } else { worst.level },

@@ -4,6 +4,7 @@ use quorate_model::access::TokenPurpose;
 use quorate_model::ids::NodeId;
 use quorate_model::units::Millis;
 use quorate_state::event::Severity;
+use quorate_state::incident::RECEIVERS_ALERT;
 use quorate_state::plan_report::{Subject, WaitCause, WaitReason};
 
 use crate::context::ViewContext;
@@ -30,6 +31,7 @@ pub(crate) fn list_cluster_problems(ctx: &ViewContext<'_>, view: &ClusterView) -
     problems.extend(work::list_stuck_operations(ctx, view));
     problems.extend(list_expiring_tokens(ctx));
     problems.extend(list_notify_troubles(ctx));
+    problems.extend(list_failing_receivers(view));
     problems.extend(find_host_wait(ctx.state));
     problems.extend(find_snapshot_problem(ctx.state, ctx.input.at));
     problems.extend(find_missing_voter(ctx, view));
@@ -99,6 +101,22 @@ fn list_notify_troubles(ctx: &ViewContext<'_>) -> Vec<Problem> {
             Some(Problem::of_node(node, ProblemKind::Notify, cause).with_remedy(remedy))
         })
         .collect()
+}
+
+/// Only while another receiver works, because otherwise nobody could be told. The status shows the failure either way.
+fn list_failing_receivers(view: &ClusterView) -> impl Iterator<Item = Problem> {
+    let delivery = view
+        .cluster
+        .incident
+        .as_ref()
+        .filter(|it| it.list_failures().next().is_some())
+        .map(|it| &it.delivery);
+    let errors = delivery.filter(|it| !it.reached.is_empty()).into_iter().flat_map(|it| &it.errors);
+    errors.map(|(receiver, why)| {
+        Problem::new(RECEIVERS_ALERT, ProblemSubject::Cluster, ProblemKind::Receiver, why.clone())
+            .with_item(receiver)
+            .with_remedy("correct or remove that receiver, and try it with `quorate alerts --test`")
+    })
 }
 
 fn list_expiring_tokens(ctx: &ViewContext<'_>) -> impl Iterator<Item = Problem> {

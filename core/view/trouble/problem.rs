@@ -17,6 +17,9 @@ pub struct Problem {
     /// Such as `node_lost`, `disk` or `repeated_exits`. Later releases add kinds.
     #[schemars(with = "String")]
     pub kind: ProblemKind,
+    /// Which of the subject's names, disks or receivers has the problem. Each is announced and resolved by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub item: Option<String>,
     /// Warning or critical.
     pub level: Severity,
     /// When it began, or when the viewing node first saw it.
@@ -89,6 +92,10 @@ words! {
         NoAnswer = "no_answer", UnfitStandby = "unfit_standby",
         // Of a service with healthy instances, as the fronts find it.
         FailedRequests = "failed_requests",
+        // Of one host name, at a front and at the service whose visitors it turns away.
+        Certificate = "certificate",
+        // A receiver does not get the messages that the others get.
+        Receiver = "receiver",
     }
 }
 
@@ -96,6 +103,15 @@ impl ProblemKind {
     /// True if the service may run twice. That is critical, although the service is not down.
     pub fn is_double_run(&self) -> bool {
         matches!(self, Self::StrayUnit | Self::SecondCopy)
+    }
+
+    /// True if it concerns one host name, so that it may be critical while the service serves others.
+    pub fn is_of_site(&self) -> bool {
+        matches!(self, Self::FailedRequests | Self::Certificate)
+    }
+
+    pub(crate) fn is_absence(&self) -> bool {
+        matches!(self, Self::NodeUnheard | Self::NodeSuspect | Self::NodeLost)
     }
 }
 
@@ -106,6 +122,7 @@ impl Problem {
             key: key.into(),
             subject,
             kind,
+            item: None,
             level: Severity::Warning,
             since: None,
             cause,
@@ -128,6 +145,11 @@ impl Problem {
     #[must_use]
     pub fn with_key(self, key: String) -> Self {
         Self { key, ..self }
+    }
+
+    #[must_use]
+    pub fn with_item(self, item: &str) -> Self {
+        Self { item: Some(item.to_owned()), ..self }
     }
 
     #[must_use]

@@ -31,6 +31,9 @@ use crate::wording::words::VerdictWord;
 /// The key of the alert of a node that has no quorum.
 pub(crate) const QUORUM_ALERT: &str = "quorum";
 
+/// Old backups that cannot be removed are a problem apart from a failing backup, which they would otherwise hide.
+pub(crate) const PRUNING_ITEM: &str = "pruning";
+
 /// How long a broken invariant or a failed deploy is listed. Both stay in State, and nothing may come to clear them.
 const ALARM_SPAN: Millis = Millis(3_600_000);
 
@@ -194,11 +197,13 @@ fn add_node_problems(
 
 fn list_backup_problems(view: &ClusterView) -> impl Iterator<Item = Problem> {
     view.data.values().filter_map(|data| {
-        let why = data.backups.as_ref()?.describe_trouble(view.at)?;
+        let backups = data.backups.as_ref()?;
+        let why = backups.describe_trouble(view.at)?;
         let instance = &data.instance;
         let subject = ProblemSubject::Instance(instance.clone());
         let cause = format!("backup of {instance} {why}");
-        Some(Problem::new(format!("service/{instance}/backup"), subject, ProblemKind::Backup, cause))
+        let problem = Problem::new(format!("service/{instance}/backup"), subject, ProblemKind::Backup, cause);
+        Some(if backups.is_on_schedule(view.at) { problem.with_item(PRUNING_ITEM) } else { problem })
     })
 }
 

@@ -58,7 +58,7 @@ fn describe_low_disk(node: &NodeId, disk: &DiskFill, users: &[DiskUser]) -> Prob
             users.iter().take(MAX_ADVISED).map(|user| advise_on_user(node, user)).collect();
         remedy = advice.join(". ");
     }
-    Problem::of_node(node, ProblemKind::LowDisk, cause).with_remedy(remedy)
+    Problem::of_node(node, ProblemKind::LowDisk, cause).with_item(&disk.path).with_remedy(remedy)
 }
 
 fn name_program(engine: ContainerEngine) -> &'static str {

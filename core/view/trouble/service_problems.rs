@@ -22,7 +22,7 @@ const FINDERS: &[Finder] = &[
     crate::services::failures::find_failure_problems,
     crate::network::fronts::list_front_problems,
     crate::network::probe_findings::list_probe_problems,
-    crate::network::failed_requests::list_request_problems,
+    crate::network::certificates::list_certificate_problems,
 ];
 
 /// Lists the problems of an otherwise complete row, and has its verdict and its explanation follow them.
@@ -34,10 +34,13 @@ pub(crate) fn add_problems(
 ) {
     crate::network::fronts::add_outdated_front(ctx, row);
     crate::network::fronts::add_maintenance(row);
+    row.sites = crate::sites::judge_sites(ctx, row, instances);
     if !ctx.can_decide() {
         return;
     }
-    let found: Vec<Problem> = FINDERS.iter().flat_map(|find| find(ctx, row, instances, data)).collect();
+    let mut found: Vec<Problem> = FINDERS.iter().flat_map(|find| find(ctx, row, instances, data)).collect();
+    crate::sites::add_site_problems(row, &mut found);
+    let is_site_down = row.find_down_site().is_some();
     // A health check that restarts nothing leaves no exits to count.
     let is_withdrawn =
         row.spec.health.withdraws && instances.iter().any(|it| it.observed && it.health == Health::Unhealthy);
@@ -51,7 +54,9 @@ pub(crate) fn add_problems(
         // A line may be cut off, so the worst trouble comes first.
         if verdict.level < problem.level {
             verdict.level = problem.level;
-            let is_down = problem.level == Severity::Critical && !problem.kind.is_double_run();
+            let is_down = problem.level == Severity::Critical
+                && !problem.kind.is_double_run()
+                && (is_site_down || !problem.kind.is_of_site());
             verdict.word = if is_down { VerdictWord::Down } else { VerdictWord::Degraded };
             verdict.sentence = format!("{}; {}", problem.cause, verdict.sentence);
             why.verdict = format!("{}: {}", row.name, verdict.sentence);

@@ -6,16 +6,17 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use hyper::header::{AUTHORIZATION, COOKIE, HOST, HeaderValue, USER_AGENT};
+use hyper::header::{ACCEPT_LANGUAGE, AUTHORIZATION, COOKIE, HOST, HeaderValue, RANGE, USER_AGENT};
 use hyper::{Method, Request, StatusCode, Uri};
 use quorate_host::system::wall_now;
-use quorate_model::front::FrontEndpoint;
+use quorate_model::front::{FrontEndpoint, VisitMark, VisitRequest};
 use quorate_model::ids::ServiceName;
+use quorate_model::units::Millis;
 use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::access_log::AccessEntry;
-use crate::counting::{AnswerSource, RequestOutcome};
+use crate::counting::{AnswerSource, EndedRequest, RequestOutcome};
 use crate::open_requests::RequestInProgress;
 use crate::shared::SharedFront;
 
@@ -32,6 +33,8 @@ pub(super) struct Visit {
     pub(super) instance: Option<Arc<FrontEndpoint>>,
     pub(super) method: Method,
     visitor: Option<IpAddr>,
+    /// Tells the visitors behind one address apart.
+    visitor_mark: VisitMark,
     host: Option<HeaderValue>,
     answer: Option<(StatusCode, AnswerSource)>,
     /// Set if the response time ends before the body does.
@@ -54,6 +57,7 @@ impl Visit {
             service: None,
             instance: None,
             visitor,
+            visitor_mark: mark_visitor(request, visitor),
             method: request.method().clone(),
             host: request.headers().get(HOST).cloned(),
             answer: None,
@@ -116,18 +120,54 @@ fn is_probe<B>(request: &Request<B>) -> bool {
         && [COOKIE, AUTHORIZATION].iter().all(|name| !headers.contains_key(name))
 }
 
+fn mark_address(address: Option<IpAddr>) -> VisitMark {
+    match address.map(|address| address.to_canonical()) {
+        Some(IpAddr::V4(address)) => VisitMark::of(address.octets()),
+        // One client can use any address of its network.
+        Some(IpAddr::V6(address)) => VisitMark::of(&address.octets()[..8]),
+        None => VisitMark::of(""),
+    }
+}
+
+fn mark_visitor<B>(request: &Request<B>, address: Option<IpAddr>) -> VisitMark {
+    let headers = [USER_AGENT, COOKIE, AUTHORIZATION, ACCEPT_LANGUAGE, RANGE];
+    let values = headers.into_iter().filter_map(|name| request.headers().get(name));
+    values.fold(mark_address(address), VisitMark::and)
+}
+
 impl Drop for Visit {
     fn drop(&mut self) {
-        let Some(service) = self.service.as_ref().filter(|_| !self.is_probe) else { return };
+        let Some(service) = &self.service else { return };
         let took = self.began.elapsed();
+        let response_time = self.response_time.unwrap_or(took);
         let ended = wall_now();
-        self.front.counter.count(service, self.find_outcome(), self.response_time.unwrap_or(took), ended);
-        let host = self.host.as_ref().and_then(|host| host.to_str().ok());
+        let host =
+            self.host.as_ref().and_then(|host| host.to_str().ok()).or(self.uri.host()).unwrap_or_default();
+        let request = VisitRequest {
+            method: self.method.as_str(),
+            path: self.uri.path(),
+            query: self.uri.query().unwrap_or_default(),
+            address: mark_address(self.visitor),
+            visitor: self.visitor_mark,
+            is_probe: self.is_probe,
+            took: Millis(u64::try_from(response_time.as_millis()).unwrap_or(u64::MAX)),
+        };
+        let counted = EndedRequest {
+            request,
+            host,
+            outcome: self.find_outcome(),
+            has_reached_instance: self.instance.is_some(),
+            took: response_time,
+        };
+        self.front.counter.count(service, &counted, ended);
+        if self.is_probe {
+            return;
+        }
         let entry = AccessEntry {
             ended,
             visitor: self.visitor,
             method: self.method.as_str(),
-            host: host.or(self.uri.host()).unwrap_or_default(),
+            host,
             path: self.uri.path(),
             status: self.answer.map(|(status, _)| status.as_u16()),
             bytes: self.bytes,

@@ -18,10 +18,7 @@ pub(crate) struct TrafficBoard {
 impl TrafficBoard {
     /// The counts come from another account, so their size is checked.
     pub(crate) fn add_reading(&self, mut counts: FrontCounts) {
-        counts.streaks.retain(|name, _| counts.services.contains_key(name));
-        for streaks in counts.streaks.values_mut() {
-            streaks.convert_times(wall_now(), cluster_now());
-        }
+        counts.convert_from_front(wall_now(), cluster_now());
         let mut readings = lock(&self.readings);
         let has_room = readings.len() < MAX_FRONT_RUNS || readings.contains_key(&counts.run);
         if has_room && (1..=MAX_COUNTED_SERVICES).contains(&counts.services.len()) {

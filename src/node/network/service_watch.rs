@@ -13,7 +13,7 @@ use quorate_executors::{list_waiting_clients, try_entrance};
 use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_host::ticks::next_tick;
-use quorate_model::ids::{ServiceName, SlotId, Version};
+use quorate_model::ids::{NodeId, ServiceName, SlotId, Token, Version};
 use quorate_model::probes::{Entrance, MAX_FINDINGS, NoAnswer, ProbeReport, UnfitStandby};
 use quorate_model::spec::Workload;
 use quorate_state::entrances::find_probe_duty;
@@ -39,6 +39,7 @@ fn update_report(context: &NodeContext, change: impl FnOnce(&mut ProbeReport)) {
 
 struct Round {
     entrances: Vec<Entrance>,
+    fronts: BTreeMap<NodeId, Token>,
     /// The most recently changed comes first.
     complete: Vec<(ServiceName, Version)>,
     /// The ports of this node's processes that refuse some node.
@@ -64,6 +65,7 @@ fn prepare_round(context: &NodeContext) -> Round {
         refusing_ports: refused.map(|(entrance, _)| entrance.port).take(MAX_FINDINGS).collect(),
         complete: duty.complete.iter().map(|service| (service.spec.name.clone(), service.version)).collect(),
         entrances: duty.entrances,
+        fronts: duty.fronts,
         cost: read_thread_time().saturating_sub(began),
     }
 }
@@ -77,9 +79,13 @@ pub(crate) async fn watch_entrances(context: Arc<NodeContext>) {
         let shared = context.clone();
         let Ok(round) = spawn_blocking(move || prepare_round(&shared)).await else { return };
         let sent = boot_now();
+        log.set_fronts(round.fronts);
         let due = log.begin_round(round.entrances, sent);
         for (entrance, outcome) in due.iter().zip(join_all(due.iter().map(try_entrance)).await) {
-            log.record(entrance, outcome, sent, boot_now());
+            log.record(entrance, outcome.map(drop), sent, boot_now());
+            if let Ok(trust) = outcome {
+                log.record_trust(entrance, trust, boot_now());
+            }
         }
         let mut udp_ports = Vec::new();
         for port in round.refusing_ports {
@@ -95,6 +101,7 @@ pub(crate) async fn watch_entrances(context: Arc<NodeContext>) {
         update_report(&context, |report| {
             report.answering = answering;
             report.unanswered = unanswered;
+            report.untrusted = log.list_untrusted();
             report.udp_ports = udp_ports;
         });
         if has_new_answers {

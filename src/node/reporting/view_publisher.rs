@@ -134,7 +134,7 @@ fn build_view(
     );
     // The lock is not held while a view is built. If another task has recorded something meanwhile, its record stands.
     let mut shared = lock(&context.views.problem_log);
-    if *shared == problem_log {
+    if *shared == problem_log && shared.last_look() == problem_log.last_look() {
         shared.clone_from(&view.problem_log);
     }
     view

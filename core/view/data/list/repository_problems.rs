@@ -4,6 +4,7 @@ use quorate_model::units::{DAY, Millis, WallMs};
 use quorate_state::{Act, State};
 
 use crate::trouble::problem::{Problem, ProblemKind, ProblemSubject};
+use crate::trouble::problems::PRUNING_ITEM;
 use crate::wording::phrases::{format_count, format_job_time};
 
 /// A snapshot is due daily, and may be as late as a daily backup of data.
@@ -13,22 +14,24 @@ const PRUNING_PATIENCE: Millis = Millis(3_600_000);
 
 pub(crate) fn find_snapshot_problem(state: &State, now: WallMs) -> Option<Problem> {
     state.find_snapshot_place()?;
-    let cause = format!("backup of the cluster's state {}", describe_snapshot_trouble(state, now)?);
-    Some(Problem::new("backup", ProblemSubject::Cluster, ProblemKind::Backup, cause))
-}
-
-fn describe_snapshot_trouble(state: &State, now: WallMs) -> Option<String> {
+    let problem = |why: String| {
+        let cause = format!("backup of the cluster's state {why}");
+        Problem::new("backup", ProblemSubject::Cluster, ProblemKind::Backup, cause)
+    };
     let record = &state.cluster_backup;
     if let Some(why) = &record.failure {
-        return Some(format!("fails: {why}"));
+        return Some(problem(format!("fails: {why}")));
     }
     let stored_at = record.stored_at?;
     if now.duration_since(stored_at) > OVERDUE_AGE {
-        return Some(format!("is overdue: the newest is from {}", format_job_time(stored_at, "UTC")));
+        return Some(problem(format!(
+            "is overdue: the newest is from {}",
+            format_job_time(stored_at, "UTC")
+        )));
     }
     let (why, since) = record.pruning_failure.as_ref()?;
     (stored_at.duration_since(*since) >= PRUNING_PATIENCE)
-        .then(|| format!("cannot remove old snapshots: {why}"))
+        .then(|| problem(format!("cannot remove old snapshots: {why}")).with_item(PRUNING_ITEM))
 }
 
 pub(crate) fn find_host_wait(state: &State) -> Option<Problem> {

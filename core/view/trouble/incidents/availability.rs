@@ -7,7 +7,7 @@ use quorate_model::units::{Millis, WallMs};
 
 use super::record::TroubleRecord;
 use super::report::{AffectedSubject, IncidentReport, ServiceAvailability};
-use super::spans::{TimeSpan, subtract_spans, unite_spans};
+use crate::trouble::spans::{TimeSpan, subtract_spans, unite_spans};
 
 const AVAILABILITY_WINDOW: Millis = Millis(30 * 86_400_000);
 

@@ -9,8 +9,8 @@ use quorate_model::units::WallMs;
 use super::blind_times::{BlindCause, BlindTime, SHORTEST_QUORUM_LOSS};
 use super::episode::{Episode, NO_QUORUM};
 use super::record::TroubleRecord;
-use super::spans::{TimeSpan, unite_spans};
 use crate::trouble::problem::{ProblemKind, ProblemSubject};
+use crate::trouble::spans::{TimeSpan, unite_spans};
 
 /// Lists an episode of the cluster for each blackout, and one for each of its services.
 pub(super) fn list_blackouts(records: &[TroubleRecord], observed: &[TimeSpan]) -> Vec<Episode> {

@@ -4,8 +4,8 @@ use quorate_model::ids::{BootId, NodeId, ServiceName};
 use quorate_model::units::{Millis, WallMs};
 use serde::{Deserialize, Serialize};
 
-use super::spans::TimeSpan;
 use crate::model::cluster::{ClusterView, ServiceView};
+use crate::trouble::spans::TimeSpan;
 
 const MAX_TIMES: usize = 200;
 const MAX_NAMES: usize = 10_000;

@@ -5,8 +5,8 @@ use quorate_model::units::Millis;
 use quorate_state::event::Severity;
 
 use super::episode::{CauseDetail, Episode};
-use super::spans::TimeSpan;
 use crate::trouble::problem::{ProblemKind, ProblemSubject};
+use crate::trouble::spans::TimeSpan;
 
 /// An effect follows its cause within this time, and trouble that returns within it is the same incident.
 const FOLLOWS_WITHIN: Millis = Millis(30_000);
@@ -43,7 +43,7 @@ pub(super) fn group_by_cause(merged: &[MergedEpisode]) -> Vec<Vec<&MergedEpisode
             .find(|(other, _)| {
                 is_symptom(own)
                     && other.subject == own.subject
-                    && other.is_outage()
+                    && (other.is_outage() || other.failed_ms > Millis(0))
                     && other.span.overlaps(own.span)
             })
             .or_else(|| near().find(|(other, _)| is_effect_of(own, other)))
@@ -128,6 +128,10 @@ fn is_same_trouble(later: &Episode, earlier: &Episode) -> bool {
     match (is_of_workload(later), is_of_workload(earlier)) {
         (true, true) if is_same_subject => {
             follows || later.is_reminder() || earlier.is_reminder() || earlier.is_downtime()
+        }
+        // A front and the service of the name report the same certificate.
+        (true, true) if later.kind == ProblemKind::Certificate && earlier.kind == later.kind => {
+            begin_within(later, earlier, AT_ONCE)
         }
         (true, true) => {
             follows && later.list_services().any(|name| earlier.list_services().any(|other| other == name))

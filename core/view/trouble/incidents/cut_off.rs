@@ -7,9 +7,9 @@ use quorate_model::ids::ServiceName;
 use quorate_model::units::{Millis, WallMs};
 use serde::{Deserialize, Serialize};
 
-use super::serving::{is_serving, list_instances};
-use super::spans::TimeSpan;
 use crate::model::cluster::{ClusterView, InstanceState, InstanceView};
+use crate::trouble::serving::{is_serving, list_instances};
+use crate::trouble::spans::TimeSpan;
 
 const MAX_ENTRIES: usize = 1_000;
 /// A shorter time without contact is an election, which would only fill the record.

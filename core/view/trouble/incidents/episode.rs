@@ -8,13 +8,17 @@ use quorate_state::event::Severity;
 use serde::{Deserialize, Serialize};
 
 use super::own_names::{cut_sentence, cut_text, find_own_name};
-use super::serving::{is_serving, list_instances};
-use super::spans::TimeSpan;
 use crate::model::cluster::{ClusterView, InstanceState, ServiceView};
 use crate::trouble::problem::{Problem, ProblemKind, ProblemSubject};
+use crate::trouble::serving::{find_service, is_serving, list_instances};
+use crate::trouble::spans::TimeSpan;
 use crate::wording::phrases::{join_some, join_with_and};
 
 const RECENT_EXIT: Millis = Millis(5_000);
+/// A restart of the node loses at most this much of the downtime of a name.
+const STORED_STEP: Millis = Millis(10_000);
+/// For an episode whose end this node has not seen.
+const MAX_OVERHANG: Millis = Millis(1_000);
 pub(super) const MAX_HOSTS: usize = 8;
 const MAX_RELATED: usize = 3;
 const MAX_OUTPUT_BYTES: usize = 160;
@@ -59,6 +63,9 @@ pub(super) struct Episode {
     /// For a service: its program has exited with an error of its own.
     #[serde(default)]
     pub has_own_error: bool,
+    /// For the trouble of a host name: its length, weighted by the share of the requests that failed.
+    #[serde(default)]
+    pub failed_ms: Millis,
     pub span: TimeSpan,
     pub is_open: bool,
 }
@@ -78,6 +85,7 @@ impl Episode {
             deployed_at: None,
             has_member_failed: false,
             has_own_error: false,
+            failed_ms: Millis(0),
             span,
             is_open: false,
         }
@@ -91,6 +99,16 @@ impl Episode {
             self.detail = other.detail;
             self.has_member_failed |= other.has_member_failed;
         }
+    }
+
+    /// Takes the end from a later sighting. Returns true if the downtime has grown by more than time alone tells.
+    pub(super) fn continue_until(&mut self, later: &Self) -> bool {
+        let added = later.span.until.duration_since(self.span.until);
+        let share = (added.0 * later.failed_ms.0).checked_div(later.span.length().0).unwrap_or(0);
+        let steps_before = self.failed_ms.0 / STORED_STEP.0;
+        self.failed_ms = self.failed_ms + Millis(share);
+        self.span.until = self.span.until.max(later.span.until);
+        self.failed_ms.0 / STORED_STEP.0 > steps_before
     }
 
     pub(super) fn service(&self) -> Option<&ServiceName> {
@@ -112,7 +130,7 @@ impl Episode {
     }
 
     pub(super) fn is_absence(&self) -> bool {
-        matches!(self.kind, ProblemKind::NodeUnheard | ProblemKind::NodeSuspect | ProblemKind::NodeLost)
+        self.kind.is_absence()
     }
 
     pub(super) fn is_downtime(&self) -> bool {
@@ -152,6 +170,49 @@ pub(super) fn begin_episode(view: &ClusterView, problem: &Problem) -> Episode {
         is_open: true,
         ..Episode::new(problem.subject.clone(), problem.kind.clone(), cut_sentence(&cause), span)
     }
+}
+
+/// True for tasks and summaries, which are no events.
+pub(super) fn is_chore(kind: &ProblemKind) -> bool {
+    use ProblemKind as K;
+    matches!(kind, K::Displaced | K::ExpiringToken | K::Notify | K::Receiver | K::UnfitStandby | K::Recurring)
+}
+
+/// Gives an episode the times of its problem. A chore is not recorded.
+pub(super) fn date_episode(view: &ClusterView, problem: &Problem, mut episode: Episode) -> Option<Episode> {
+    episode.span.from = problem.since.unwrap_or(view.at).min(view.at);
+    if episode.is_reminder() && episode.count.is_none() {
+        episode.span.until = episode.span.from;
+    }
+    let mut sites = find_service(view, &episode.subject).into_iter().flat_map(|service| &service.sites);
+    if let Some(site) =
+        sites.find(|site| problem.kind.is_of_site() && problem.item.as_ref() == Some(&site.name))
+    {
+        if problem.kind == ProblemKind::FailedRequests {
+            episode.span.until = site.last_failure.unwrap_or(view.at).clamp(episode.span.from, view.at);
+        }
+        episode.failed_ms = Millis(
+            episode.span.length().0
+                * u64::from(site.failed_percent.filter(|_| !site.may_be_scan).unwrap_or(0))
+                / 100,
+        );
+    }
+    (!is_chore(&episode.kind)).then_some(episode)
+}
+
+/// Returns the end that the view's record has for an episode that is no longer present.
+pub(super) fn date_end(view: &ClusterView, episode: &Episode) -> WallMs {
+    let log = &view.problem_log;
+    let outage =
+        episode.service().filter(|_| episode.is_outage()).and_then(|name| log.find_ended_outage(name));
+    let recorded = outage.map(|outage| outage.span.until).or_else(|| {
+        log.find_end(|problem| {
+            problem.subject == episode.subject && problem.kind == episode.kind && !episode.is_outage()
+        })
+    });
+    // An episode also ends when its level changes, or when this node loses sight of the cluster.
+    let is_own = |end: &WallMs| *end > episode.span.from && (outage.is_some() || *end >= episode.span.until);
+    recorded.filter(is_own).unwrap_or(episode.span.until + MAX_OVERHANG).min(view.at)
 }
 
 pub(super) fn list_related(view: &ClusterView, service: &ServiceView) -> Vec<ServiceName> {

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::episode::Episode;
 use super::report::IncidentReport;
-use super::spans::TimeSpan;
 use super::visits::VisitRecord;
 use crate::model::cluster::ClusterView;
 use crate::trouble::problem::{ProblemKind, ProblemSubject};
+use crate::trouble::spans::TimeSpan;
 
 const MAX_BURSTS: usize = 1_000;
 

@@ -20,14 +20,13 @@ use super::episode::{CauseDetail, Episode};
 use super::failed_requests::charge_failures;
 use super::record::{LEAD_TIME, TroubleRecord};
 use super::report::{AffectedSubject, IncidentList, IncidentReport};
-use super::spans::{TimeSpan, subtract_spans, unite_spans};
 use super::visits::{SHORTEST_OUTAGE, VisitVerdict, judge_visits};
 use crate::model::cluster::{ClusterView, NodeState};
 use crate::trouble::problem::{ProblemKind, ProblemSubject};
+use crate::trouble::problem_log::SHORTEST_BREAK;
+use crate::trouble::spans::{TimeSpan, subtract_spans, unite_spans};
 
 const MAX_ASKED_NODES: usize = 9;
-/// A problem has ended once the cluster was observed without it for this long.
-const SHORTEST_BREAK: Millis = Millis(2_000);
 /// A loss of writes belongs to a problem of its service that is this close.
 const LOSS_WITHIN: Millis = Millis(5_000);
 const SHORTEST_TROUBLE: Millis = Millis(10_000);
@@ -270,6 +269,11 @@ fn merge_episodes(mut episodes: Vec<Episode>, observed: &[TimeSpan]) -> Vec<Merg
         match continued {
             Some(last) => {
                 last.seen.push(episode.span);
+                // Several nodes record the same time, so only the part after the known end is new.
+                let mut longer = last.whole.clone();
+                longer.span.until = longer.span.until.max(episode.span.from);
+                longer.continue_until(&episode);
+                last.whole.failed_ms = longer.failed_ms;
                 last.whole.improve_cause(&episode);
                 last.whole.has_member_failed |= episode.has_member_failed;
                 // The node that saw it last knows best whether it lasts.
@@ -296,6 +300,22 @@ fn describe_cause(cause: &Episode, records: &[TroubleRecord]) -> String {
     } else {
         cause.cause.clone()
     }
+}
+
+/// Trouble of a name counts with the share of the requests that failed. What other evidence has not dated yet is placed
+/// at its beginning, so that the spans of the downtime still add up to it.
+fn add_failed_share(unanswered: &mut Vec<TimeSpan>, down: &[TimeSpan], episode: &MergedEpisode) {
+    if episode.whole.failed_ms == Millis(0) {
+        return;
+    }
+    let counted = unite_spans(unanswered.iter().chain(down).copied());
+    let mut missing = episode.whole.failed_ms - episode.whole.span.measure_cover(&counted);
+    for gap in subtract_spans(&unite_spans(episode.seen.iter().copied()), &counted) {
+        let length = gap.length().min(missing);
+        missing = missing - length;
+        unanswered.extend((length > Millis(0)).then_some(TimeSpan { until: gap.from + length, ..gap }));
+    }
+    *unanswered = unite_spans(unanswered.iter().copied());
 }
 
 fn build_report(
@@ -328,7 +348,10 @@ fn build_report(
             let unreached = cut_off.iter().filter(|run| cuts().any(|cut| cut.overlaps(**run)));
             failing.extend(unreached.flat_map(|run| run.list_overlaps(&coverage.observed)));
         }
-        let unanswered = subtract_spans(&unite_spans(failing.into_iter()), &down);
+        let mut unanswered = subtract_spans(&unite_spans(failing.into_iter()), &down);
+        for episode in group.iter().filter(|episode| episode.whole.subject == *subject) {
+            add_failed_share(&mut unanswered, &down, episode);
+        }
         AffectedSubject {
             subject: subject.clone(),
             down_ms: span.measure_cover(&down),

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::front::FrontRole;
 use quorate_model::ids::ServiceName;
-use quorate_model::routes::list_routes;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 
 use super::episode::{CauseDetail, Episode, begin_service_episode, list_related};
-use super::serving::{find_service, is_serving, is_wanted, list_instances, measure_failed_checks};
-use super::spans::TimeSpan;
 use crate::model::cluster::{ClusterView, InstanceState, InstanceView, ServiceView};
+use crate::trouble::outages::{Outage, OutageKind};
 use crate::trouble::problem::{Problem, ProblemKind};
+use crate::trouble::serving::{has_routes, is_serving, is_wanted, list_instances, measure_failed_checks};
+use crate::trouble::spans::TimeSpan;
 
 const SHORTEST_PAUSE: Millis = Millis(1_000);
 /// A new leader has the reports of all live nodes within this time.
@@ -20,28 +20,13 @@ const REPORTED_WITHIN: Millis = Millis(5_000);
 /// A program that has once finished, but now runs for this long, is a server after all.
 const LONGEST_STEP: Millis = Millis(3_600_000);
 
-/// A service does not serve, whether or not that is planned.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Lapse {
-    pub since: WallMs,
-    pub noticed_at: WallMs,
-    /// The ids of the instances that were merely out of sight at the start.
-    pub unseen: Vec<String>,
-}
-
-impl Lapse {
-    fn find_certain_start(&self, now: WallMs) -> Option<WallMs> {
-        let doubt = if self.unseen.is_empty() { SHORTEST_PAUSE } else { REPORTED_WITHIN };
-        (now.duration_since(self.noticed_at) >= doubt).then_some(self.since)
-    }
+fn find_certain_start(lapse: &Outage, now: WallMs) -> Option<WallMs> {
+    let doubt = if lapse.unseen.is_empty() { SHORTEST_PAUSE } else { REPORTED_WITHIN };
+    (now.duration_since(lapse.noticed_at) >= doubt).then_some(lapse.span.from)
 }
 
 fn is_front(service: &ServiceView) -> bool {
     service.spec.front.as_ref().is_some_and(|front| front.role != FrontRole::Issuer)
-}
-
-fn has_routes(service: &ServiceView) -> bool {
-    !list_routes(&service.spec.labels).is_empty()
 }
 
 /// Lists the services that visitors reach through a front, each with those that it depends on.
@@ -89,9 +74,9 @@ pub(super) fn mark_planned_stop(view: &ClusterView, service: &ServiceView, episo
 pub(super) fn list_pauses(
     view: &ClusterView,
     services: &[&ServiceView],
-    lapses: &BTreeMap<ServiceName, Lapse>,
+    lapses: &BTreeMap<ServiceName, Outage>,
 ) -> Vec<Episode> {
-    let find_start = |service: &ServiceView| lapses.get(&service.name)?.find_certain_start(view.at);
+    let find_start = |service: &ServiceView| find_certain_start(lapses.get(&service.name)?, view.at);
     let begin = |service: &ServiceView, kind: ProblemKind, cause: String, from: WallMs| {
         let problem = Problem::of_service(&service.name, kind, cause.clone()).with_level(Severity::Critical);
         Episode {
@@ -125,15 +110,14 @@ pub(super) fn list_pauses(
     pauses
 }
 
-/// After an outage, a front goes on failing requests until an instance has reached its minimum uptime.
-pub(super) fn continue_unrouted(view: &ClusterView, known: &Episode) -> Option<Episode> {
-    if !known.is_open || !matches!(known.kind, ProblemKind::Down | ProblemKind::NoAnswer) {
-        return None;
-    }
-    let service = find_service(view, &known.subject)?;
-    let is_unrouted = service.replicas.healthy == 0
-        && list_instances(view, &service.name).any(|instance| is_serving(service, instance))
-        && has_routes(service);
-    let span = TimeSpan { from: view.at, until: view.at };
-    is_unrouted.then(|| Episode { kind: ProblemKind::NoAnswer, span, ..known.clone() })
+/// Returns the outage of a service whose instances run. That of a host name is recorded with the name's problem.
+pub(super) fn find_unanswered(view: &ClusterView, service: &ServiceView) -> Option<Episode> {
+    let outage = view.problem_log.find_outage(&service.name).filter(|outage| outage.site.is_none())?;
+    let kind = match outage.kind {
+        OutageKind::Stopped => return None,
+        OutageKind::Blocked => ProblemKind::NoWrites,
+        OutageKind::Unanswered => ProblemKind::NoAnswer,
+    };
+    let problem = Problem::of_service(&service.name, kind, outage.cause.clone());
+    Some(Episode { span: outage.span, ..begin_service_episode(view, &problem, service) })
 }

@@ -1,4 +1,4 @@
-//! What went wrong in the past, and for how long. Each node keeps a [`TroubleRecord`] of its own, because the worst
+//! What went wrong in the past, and for how long. Each node stores its episodes in a [`TroubleRecord`], because the worst
 //! trouble happens while no log can be written. A client folds the records of several nodes into an [`IncidentList`].
 
 mod availability;
@@ -12,15 +12,13 @@ mod failed_requests;
 mod fold;
 mod lapses;
 mod own_names;
-mod probe_failures;
 mod record;
 mod report;
-pub(crate) mod serving;
-mod spans;
 mod visits;
 
 pub use consequences::{LostWrites, RecordedChange};
 pub use fold::{fold_incidents, list_recording_nodes};
 pub use record::TroubleRecord;
 pub use report::{AffectedSubject, IncidentList, IncidentReport, ServiceAvailability};
-pub use spans::TimeSpan;
+
+pub use super::spans::TimeSpan;

@@ -1,10 +1,9 @@
-//! One node's lasting record of the problems in its views, and of the times at which it could have seen any. It is stored
+//! One node's lasting copy of its record of episodes, with the times at which it could have seen any. It is stored
 //! and sent as JSON, so a new field needs a default. The limits below keep it to a few MiB.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{BootId, NodeId, ServiceName};
-use quorate_model::probes::FAILURE_PATIENCE;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 use serde::{Deserialize, Serialize};
@@ -12,21 +11,21 @@ use serde::{Deserialize, Serialize};
 use super::blind_times::{BlindCause, BlindRecord};
 use super::consequences::{LostWrites, RecordedChange, list_changes, list_losses};
 use super::cut_off::{CutOffRecord, NOTICED_WITHIN};
-use super::episode::{Episode, MAX_HOSTS, begin_episode, begin_service_episode};
-use super::failed_requests::{RecordedBurst, record_bursts};
-use super::lapses::{Lapse, continue_unrouted, list_pauses, list_routed, list_steps, mark_planned_stop};
-use super::own_names::{cut_sentence, list_represented};
-use super::probe_failures::ProbeFailureRecord;
-use super::serving::{
-    find_client_obstacle, find_own_unchecked, find_service, is_down, is_only_process_gone, is_serving,
-    is_wanted, list_instances, measure_failed_checks,
+use super::episode::{
+    Episode, MAX_HOSTS, begin_episode, begin_service_episode, date_end, date_episode, is_chore,
 };
-use super::spans::TimeSpan;
+use super::failed_requests::{RecordedBurst, record_bursts};
+use super::lapses::{find_unanswered, list_pauses, list_routed, list_steps, mark_planned_stop};
+use super::own_names::list_represented;
 use super::visits::VisitRecord;
 use crate::model::cluster::{ClusterView, InstanceState, InstanceView, NodeState, ServiceView};
+use crate::trouble::outages::{Outage, OutageKind};
 use crate::trouble::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::trouble::problems::find_problems_and_rollbacks;
-use crate::wording::words::VerdictWord;
+use crate::trouble::serving::{
+    find_own_unchecked, find_service, is_down, is_only_process_gone, is_serving, is_wanted, list_instances,
+};
+use crate::trouble::spans::TimeSpan;
 
 const MAX_EPISODES: usize = 2_000;
 const MAX_OPEN: usize = 1_000;
@@ -37,11 +36,7 @@ const MAX_SERVICES: usize = 5_000;
 const FIRST_START: Millis = Millis(600_000);
 /// A running node takes views more often than this.
 const MAX_VIEW_GAP: Millis = Millis(90_000);
-/// A problem is taken to have outlasted its last view by at most this, so that a node that looks seldom adds no downtime.
-const MAX_OVERHANG: Millis = Millis(1_000);
 const CLOSE_WATCH: Millis = Millis(600_000);
-/// The death of a node shows within this time.
-const MAX_BACKDATING: Millis = Millis(30_000);
 /// A program that opens no port within this time is taken to need none.
 const LISTENS_WITHIN: Millis = Millis(120_000);
 /// A change this long before a problem may have caused it.
@@ -69,8 +64,6 @@ pub struct TroubleRecord {
     pub(super) blind: BlindRecord,
     #[serde(default)]
     pub(super) visits: VisitRecord,
-    #[serde(default)]
-    probe_failures: ProbeFailureRecord,
     /// The services behind a front, each with those that it depends on.
     #[serde(default)]
     pub(super) routed: BTreeMap<ServiceName, Vec<ServiceName>>,
@@ -79,8 +72,9 @@ pub struct TroubleRecord {
     /// The new services that have never had all their replicas and copies.
     #[serde(default)]
     incomplete: BTreeSet<ServiceName>,
+    /// The outages in which no instance serves, as of the last view.
     #[serde(skip)]
-    lapses: BTreeMap<ServiceName, Lapse>,
+    lapses: BTreeMap<ServiceName, Outage>,
     /// The outages that an instance without a health check has just ended on this node, if it is ready.
     #[serde(skip)]
     unproven_ends: BTreeMap<ServiceName, TimeSpan>,
@@ -107,10 +101,8 @@ impl TroubleRecord {
         if is_complete {
             self.cut_off.note_return(view.at);
             has_changed |= self.add_expectations(view);
-            has_changed |= self.probe_failures.add_problems(&problems, view.at);
             self.follow_lapses(view);
         } else {
-            self.probe_failures.interrupt(self.until);
             self.lapses.clear();
             if self.is_observing {
                 self.lose_sight(view);
@@ -129,10 +121,13 @@ impl TroubleRecord {
         let mut present = self.list_present(view, &problems);
         if is_complete {
             present.splice(0..0, self.list_failovers(view));
-            present.extend(list_pauses(view, &self.list_started(view), &self.lapses));
+            let started = self.list_started(view);
+            present.extend(list_pauses(view, &started, &self.lapses));
+            let unanswered = started.iter().filter_map(|service| find_unanswered(view, service));
+            present.extend(unanswered.filter(|episode| !self.is_first_silence(view, episode)));
             present.truncate(MAX_OPEN);
         }
-        has_changed |= self.add_episodes(present);
+        has_changed |= self.add_episodes(view, present);
         let blind_spans = Vec::from_iter(self.blind.times.iter().map(|time| time.span));
         has_changed |= self.visits.add_view(view, &self.episodes, &blind_spans);
         has_changed |= record_bursts(&mut self.failed_requests, view, &self.episodes, &self.visits);
@@ -185,7 +180,6 @@ impl TroubleRecord {
         self.lapses.clear();
         self.unproven_ends.clear();
         self.last_hosts.clear();
-        self.probe_failures.interrupt(self.until);
         self.cut_off.end_cut(self.until);
         if std::mem::take(&mut self.is_observing)
             && let Some(last) = self.observed.last_mut()
@@ -205,7 +199,7 @@ impl TroubleRecord {
             |known: &Episode| known.is_open && !known.is_reminder() && known.span.length() < CLOSE_WATCH;
         self.episodes.iter().any(|known| known.is_open_outage() || is_young(known))
             || !self.unproven_ends.is_empty()
-            || self.lapses.values().any(|lapse| self.until.duration_since(lapse.since) < CLOSE_WATCH)
+            || self.lapses.values().any(|lapse| self.until.duration_since(lapse.span.from) < CLOSE_WATCH)
     }
 
     fn has_run(&self, service: &ServiceView) -> bool {
@@ -239,10 +233,11 @@ impl TroubleRecord {
         let mut earlier = std::mem::take(&mut self.lapses);
         for service in view.services.values() {
             let known = earlier.remove(&service.name);
-            if is_down(view, service) && !self.steps.contains(&service.name) {
-                let lapse = known.unwrap_or_else(|| self.begin_lapse(view, service));
-                self.lapses.insert(service.name.clone(), lapse);
-            } else if let Some(Lapse { since, unseen, .. }) = known {
+            let lapse =
+                view.problem_log.find_outage(&service.name).filter(|it| it.kind == OutageKind::Stopped);
+            if let Some(lapse) = lapse.filter(|_| !self.steps.contains(&service.name)) {
+                self.lapses.insert(service.name.clone(), lapse.clone());
+            } else if let Some(Outage { span: TimeSpan { from: since, .. }, unseen, .. }) = known {
                 if find_own_unchecked(view, service).is_some() {
                     self.unproven_ends.insert(service.name.clone(), TimeSpan { from: since, until: view.at });
                 }
@@ -256,26 +251,6 @@ impl TroubleRecord {
                     self.cut_off.add_run(service.name.clone(), TimeSpan { from: since, until: view.at });
                 }
             }
-        }
-    }
-
-    fn begin_lapse(&self, view: &ClusterView, service: &ServiceView) -> Lapse {
-        // The silence of a replica's node stops nothing, unless writes wait for that replica.
-        let primary = service.primary.as_ref().filter(|_| service.verdict.word != VerdictWord::NoWrites);
-        let hosts = primary.and_then(|it| it.node.as_ref()).map_or(&service.nodes[..], std::slice::from_ref);
-        // Instances outlive their node's process until its lease ends, which is also when they drop out of sight.
-        let find_end = |node: &NodeId| {
-            let silence = self.find_silence(view, node)?;
-            Some(if is_only_process_gone(view, node) { view.at } else { silence })
-        };
-        let silent_since = hosts.iter().filter_map(find_end).max();
-        let failing_since = measure_failed_checks(view, service).map(|time| view.at - time);
-        let unseen = list_instances(view, &service.name)
-            .filter(|it| !it.observed || it.state == InstanceState::Unknown);
-        Lapse {
-            since: failing_since.or(silent_since).unwrap_or(view.at),
-            noticed_at: view.at,
-            unseen: unseen.filter_map(|it| it.id.clone()).collect(),
         }
     }
 
@@ -308,7 +283,7 @@ impl TroubleRecord {
     ) -> Option<TimeSpan> {
         let find_death = |host: &NodeId| {
             view.nodes.get(host).filter(|node| node.state == NodeState::Lost && node.name != view.me)?;
-            self.find_silence(view, host).filter(|_| !is_only_process_gone(view, host))
+            view.problem_log.find_silence(view, host).filter(|_| !is_only_process_gone(view, host))
         };
         let deaths: Option<Vec<WallMs>> = hosts.iter().map(find_death).collect();
         let from = deaths?.into_iter().max()?;
@@ -329,16 +304,15 @@ impl TroubleRecord {
                 && matches!(&known.subject, ProblemSubject::Service(name) if self.lapses.contains_key(name))
         };
         let mut present: Vec<Episode> = self.episodes.iter().filter(lasts).cloned().collect();
-        present.extend(self.episodes.iter().filter_map(|known| continue_unrouted(view, known)));
+        present.iter_mut().for_each(|episode| episode.span.until = view.at);
         // Silence just after a start notifies nobody, but after a failover it is a part of the outage.
         let recorded = problems.iter().filter(|problem| !problem.quiet || problem.kind == K::NoAnswer);
-        // The record of visits has the failed requests, with their exact times.
-        for problem in recorded.filter(|problem| problem.kind != K::FailedRequests).take(MAX_OPEN) {
+        for problem in recorded.take(MAX_OPEN) {
             if !self.is_observing && !matches!(problem.kind, K::NoQuorum | K::NodeUnheard | K::Disk) {
                 continue;
             }
             let Some(row) = find_service(view, &problem.subject) else {
-                present.extend(self.date_episode(view, problem, begin_episode(view, problem)));
+                present.extend(date_episode(view, problem, begin_episode(view, problem)));
                 continue;
             };
             for service in list_represented(view, row).into_iter().filter(|it| self.has_run(it)) {
@@ -366,15 +340,16 @@ impl TroubleRecord {
         {
             return;
         }
-        let since = |from: WallMs| TimeSpan { from, until: view.at };
         // What is left of earlier trouble does not turn a planned restart into an outage.
         let outage = self.lapses.get(&service.name).filter(|lapse| {
             let is_leftover = is_chore(&problem.kind) || matches!(problem.kind, K::FailedDeploy | K::Exposed);
-            !is_leftover || service.verdict.level == Severity::Critical || problem.since >= Some(lapse.since)
+            !is_leftover
+                || service.verdict.level == Severity::Critical
+                || problem.since >= Some(lapse.span.from)
         });
         if let Some(lapse) = outage {
             mark_planned_stop(view, service, &mut episode);
-            let span = since(lapse.since);
+            let span = TimeSpan { from: lapse.span.from, until: view.at };
             present.push(Episode {
                 kind: K::Down,
                 level: Severity::Critical,
@@ -382,60 +357,35 @@ impl TroubleRecord {
                 span,
                 ..episode.clone()
             });
-        } else if let Some((cause, delay)) = find_client_obstacle(service) {
-            let cause = cut_sentence(&cause);
-            return present.push(Episode {
-                kind: K::NoWrites,
-                cause,
-                span: since(view.at - delay),
-                ..episode
-            });
+        } else if view.problem_log.find_outage(&service.name).is_some_and(|it| it.kind == OutageKind::Blocked)
+        {
+            return;
         }
-        if matches!(problem.kind, K::Down | K::NoWrites) {
+        // Only the record's outages are downtime. Beyond those, the verdicts on names overrule a probe.
+        if matches!(problem.kind, K::Down | K::NoWrites)
+            || (problem.kind == K::NoAnswer && service.has_judged_sites())
+        {
             episode.kind = K::Degraded;
         }
-        let has_first_instances = || {
-            let first_seen = self.services.get(&service.name).copied();
-            list_instances(view, &service.name).all(|it| it.started_at <= first_seen)
+        let is_first_start = match problem.kind {
+            K::NoAnswer => self.is_first_silence(view, &episode),
+            K::FailedRequests | K::Certificate => false,
+            _ => self.incomplete.contains(&service.name),
         };
-        let is_first_start = (problem.quiet && has_first_instances())
-            || (episode.kind != K::NoAnswer && self.incomplete.contains(&service.name));
         if episode.is_reminder() || (outage.is_none() && !is_first_start) {
-            present.extend(self.date_episode(view, problem, episode));
+            present.extend(date_episode(view, problem, episode));
         }
     }
 
-    /// Moves the start back to when the problem probably began. A chore has no such time, and is not recorded.
-    fn date_episode(&self, view: &ClusterView, problem: &Problem, mut episode: Episode) -> Option<Episode> {
-        let began = match &episode.subject {
-            _ if is_chore(&episode.kind) => return None,
-            _ if episode.is_reminder() => problem.since,
-            _ if episode.kind == ProblemKind::NoAnswer => {
-                let reported_at = episode.service().and_then(|name| self.probe_failures.find_start(name));
-                Some(reported_at.unwrap_or(view.at) - FAILURE_PATIENCE)
-            }
-            ProblemSubject::Node(node) if episode.is_absence() => self.find_silence(view, node),
-            _ => episode.hosts.iter().filter_map(|node| self.find_silence(view, node)).max(),
-        };
-        episode.span.from = began.unwrap_or(view.at).min(view.at);
-        if episode.is_reminder() && episode.count.is_none() {
-            episode.span.until = episode.span.from;
-        }
-        Some(episode)
+    /// True if a service that has never been restarted does not answer yet, and may still be starting.
+    fn is_first_silence(&self, view: &ClusterView, episode: &Episode) -> bool {
+        let Some(service) = find_service(view, &episode.subject) else { return false };
+        let first_seen = self.services.get(&service.name).copied();
+        service.problems.iter().any(|problem| problem.kind == ProblemKind::NoAnswer && problem.quiet)
+            && list_instances(view, &service.name).all(|it| it.started_at <= first_seen)
     }
 
-    /// Returns when a node fell silent, if it has just done so. Its instances have probably been gone since then.
-    fn find_silence(&self, view: &ClusterView, name: &NodeId) -> Option<WallMs> {
-        let node = view.nodes.get(name).filter(|node| node.state != NodeState::Alive || !node.observed)?;
-        let subject = ProblemSubject::Node(name.clone());
-        // A new leader has never heard its predecessor, but this node may have noted when it lost contact.
-        let noted = self.episodes.iter().filter(|known| known.is_absence() && known.subject == subject);
-        let noted = noted.map(|known| known.span.from).max();
-        let heard = node.heard_ms.map(|age| view.at - Millis(age));
-        heard.or(noted).filter(|since| *since <= view.at && view.at.duration_since(*since) <= MAX_BACKDATING)
-    }
-
-    fn add_episodes(&mut self, present: Vec<Episode>) -> bool {
+    fn add_episodes(&mut self, view: &ClusterView, present: Vec<Episode>) -> bool {
         let mut has_changed = false;
         let mut lasting = BTreeSet::new();
         for episode in present {
@@ -453,7 +403,7 @@ impl TroubleRecord {
             known.is_open = true;
             known.improve_cause(&episode);
             if !known.is_reminder() {
-                known.span.until = self.until;
+                has_changed |= known.continue_until(&episode);
             } else if episode.count > known.count {
                 *known = Episode { span: TimeSpan { from: known.span.from, until: self.until }, ..episode };
                 has_changed = true;
@@ -469,7 +419,7 @@ impl TroubleRecord {
             if known.is_open && !lasting.contains(&position) {
                 known.is_open = false;
                 if !known.is_reminder() {
-                    known.span.until = self.until.min(known.span.until + MAX_OVERHANG);
+                    known.span.until = date_end(view, known);
                 }
                 has_changed = true;
             }
@@ -554,10 +504,4 @@ fn knows_whole_cluster(view: &ClusterView, problems: &[Problem]) -> bool {
         && standing.lease_left_ms > 0
         && standing.voters_heard >= standing.voters_needed
         && !misses_leader
-}
-
-/// True for tasks and summaries, which are no events.
-fn is_chore(kind: &ProblemKind) -> bool {
-    use ProblemKind as K;
-    matches!(kind, K::Displaced | K::ExpiringToken | K::Notify | K::UnfitStandby | K::Recurring)
 }

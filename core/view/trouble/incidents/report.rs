@@ -9,8 +9,8 @@ use quorate_state::describe_lost_writes;
 use serde::Serialize;
 
 use super::consequences::{LostWrites, RecordedChange};
-use super::spans::{TimeSpan, subtract_spans, unite_spans};
 use crate::trouble::problem::{ProblemKind, ProblemSubject};
+use crate::trouble::spans::{TimeSpan, subtract_spans, unite_spans};
 use crate::wording::phrases::{format_count, join_some};
 use crate::wording::table_cells::{format_duration, format_time};
 

@@ -1,4 +1,4 @@
-//! What visitors got from the fronts around trouble. It overrules what the nodes have concluded from their views. Every
+//! When exactly visitors were answered and turned away around trouble. It overrules what the nodes have concluded from their views. Every
 //! node records the streaks of all hosts, so that they outlive a host.
 
 use std::collections::BTreeMap;
@@ -9,14 +9,14 @@ use quorate_model::units::{Millis, WallMs};
 use serde::{Deserialize, Serialize};
 
 use super::episode::{CauseDetail, Episode};
-use super::spans::{TimeSpan, subtract_spans, unite_spans};
 use crate::model::cluster::ClusterView;
 use crate::trouble::problem::ProblemKind;
+use crate::trouble::spans::{TimeSpan, subtract_spans, unite_spans};
 
 const MAX_RECORDED_STREAKS: usize = 8_000;
 /// Fewer failures in a row are an outage only if the nodes saw one too.
 const FEWEST_FAILURES: u64 = 3;
-/// Without steady traffic it takes this many, because a few may come from a scanner or from impatient visitors.
+/// Without steady traffic it takes this many, because a few may come from impatient visitors.
 const FEWEST_QUIET_FAILURES: u64 = 10;
 /// Failures continue steady traffic if they are on average at most this far apart.
 const STEADY_FAILURE_GAP: Millis = Millis(10_000);
@@ -172,7 +172,9 @@ pub(super) fn judge_visits(
     });
     let failing = failures.iter().map(|it| TimeSpan { from: it.from.max(first_seen), until: it.until });
     let evidence = unite_spans(failing.clone().chain(suspected));
-    let mut outages = unite_spans(failing.chain(list_interruptions(&answered, &evidence)));
+    // While another front answers, only a part of the requests fails, which the verdict on the name measures.
+    let mut outages =
+        subtract_spans(&unite_spans(failing.chain(list_interruptions(&answered, &evidence))), &answered);
     outages.retain(|span| span.length() >= SHORTEST_OUTAGE);
     VisitVerdict { served: subtract_spans(&answered, &outages), outages }
 }

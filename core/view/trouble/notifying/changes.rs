@@ -17,40 +17,39 @@ use quorate_state::incident_ledger::{
 
 use super::delivery::{add_to_backlog, is_retry_silenced};
 use super::falls::word_fall;
-use super::findings::{list_quorum_dependants, outage_topic, quorum_topic};
+use super::findings::{choose_aspect, list_quorum_dependants, outage_topic, quorum_topic};
+use super::flapping::SETTLING_FACTOR;
 use super::sentences::{
     self, EndedTopic, MAX_TITLE, append_clause, format_length, rank_topic, shorten_at_word,
 };
 use super::watch::{TopicSpell, TopicWatch};
 use crate::model::cluster::ClusterView;
 use crate::trouble::alerts::find_silence;
-use crate::trouble::problem::ProblemSubject;
+use crate::trouble::problem::{ProblemKind, ProblemSubject};
 
 /// The ledger takes no further topic beyond this number, and no outage or loss beyond twice as many.
 const MAX_TOLD: usize = 500;
-const REMINDER_INTERVAL: Millis = Millis(86_400_000);
+pub(super) const REMINDER_INTERVAL: Millis = Millis(86_400_000);
 /// A job that keeps failing is announced this often, and then at most once in each interval.
 const PROMPT_JOB_MESSAGES: u32 = 3;
 const JOB_INTERVAL: Millis = Millis(3_600_000);
-/// The recovery of a service that has been up for this long waits for no other.
-const LONGEST_RECOVERY_WAIT: Millis = Millis(30_000);
 
-struct MessageDraft {
-    is_fall: bool,
-    level: Severity,
-    since: WallMs,
-    summary: String,
-    lines: Vec<String>,
-    news: MessageNews,
+pub(super) struct MessageDraft {
+    pub(super) is_fall: bool,
+    pub(super) level: Severity,
+    pub(super) since: WallMs,
+    pub(super) summary: String,
+    pub(super) lines: Vec<String>,
+    pub(super) news: MessageNews,
     /// True if it takes the place of the last message, which has reached nobody.
-    replaces_last: bool,
+    pub(super) replaces_last: bool,
 }
 
 pub(crate) struct LedgerEditor<'a> {
-    view: &'a ClusterView,
-    watch: &'a TopicWatch,
-    last: Option<&'a TrackedIncident>,
-    ledger: IncidentLedger,
+    pub(super) view: &'a ClusterView,
+    pub(super) watch: &'a TopicWatch,
+    pub(super) last: Option<&'a TrackedIncident>,
+    pub(super) ledger: IncidentLedger,
 }
 
 impl<'a> LedgerEditor<'a> {
@@ -63,6 +62,7 @@ impl<'a> LedgerEditor<'a> {
         if self.watch.is_starting_up() {
             return None;
         }
+        self.split_shared_topics();
         self.adopt_consequences();
         let fall = self.draft_fall(state);
         let draft = self
@@ -94,6 +94,16 @@ impl<'a> LedgerEditor<'a> {
 
     fn note_told(&mut self, topic: &AlertTopic, spell: &TopicSpell, role: TopicRole) {
         let known = self.ledger.find_topic(topic);
+        let was_flapping = known.is_some_and(|known| known.role == TopicRole::Flapping);
+        let role = match role {
+            TopicRole::Main | TopicRole::Consequence
+                if was_flapping && !self.watch.falls.is_after_deploy(topic) =>
+            {
+                TopicRole::Flapping
+            }
+            TopicRole::Flapping if self.watch.falls.is_after_deploy(topic) => TopicRole::Consequence,
+            _ => role,
+        };
         let told = ToldTopic {
             topic: topic.clone(),
             role,
@@ -104,6 +114,32 @@ impl<'a> LedgerEditor<'a> {
             failed_runs: spell.finding.failed_runs,
         };
         self.ledger.put_topic(told);
+    }
+
+    /// Before 0.14, the problems of an alert were one topic. Those that were told then need no second message.
+    fn split_shared_topics(&mut self) {
+        for (topic, spell) in self.watch.spells.iter().filter(|(_, spell)| spell.is_present) {
+            let AlertAspect::Item { kind, .. } = &topic.aspect else { continue };
+            let shared = AlertTopic { aspect: choose_aspect(&kind.as_str().into()), key: topic.key.clone() };
+            let is_gone = self
+                .watch
+                .spells
+                .get(&shared)
+                .is_none_or(|old| !old.is_present && old.absent < self.watch.after);
+            let told = self.ledger.find_topic(&shared).filter(|told| is_gone && spell.since <= told.told_at);
+            if let Some(told) = told.filter(|_| self.ledger.find_topic(topic).is_none()).cloned() {
+                self.ledger.topics.retain(|other| other.topic != shared);
+                self.ledger.put_topic(ToldTopic { topic: topic.clone(), ..told });
+            }
+        }
+    }
+
+    fn is_flapping(&self, topic: &AlertTopic, spell: &TopicSpell) -> bool {
+        // Each failed run of a job is news, up to a limit of its own. A second copy is too dangerous to keep quiet about.
+        self.view.cluster.level >= FeatureLevel::V0_14
+            && !matches!(spell.finding.subject, ProblemSubject::Job(_))
+            && topic.aspect != AlertAspect::DoubleRun
+            && self.watch.falls.find_flaps(topic, spell).is_some()
     }
 
     /// Adds what follows from the topics that were told, without a message.
@@ -130,11 +166,17 @@ impl<'a> LedgerEditor<'a> {
 
     fn is_explained(&self, topic: &AlertTopic, spell: &TopicSpell) -> bool {
         let is_down = self.has_told(&topic.key, |told| told.down_service().is_some());
-        match topic.aspect {
+        let lacks_node = || self.ledger.list_open().any(|told| told.topic.is_loss());
+        match &topic.aspect {
             AlertAspect::Quorum | AlertAspect::Absence | AlertAspect::Outage(_) | AlertAspect::DoubleRun => {
                 false
             }
-            AlertAspect::Protection => is_down || self.ledger.list_open().any(|told| told.topic.is_loss()),
+            AlertAspect::Protection => is_down || lacks_node(),
+            AlertAspect::Item { kind, .. } => match ProblemKind::from(kind.as_str()) {
+                ProblemKind::UnfitStandby => is_down || lacks_node(),
+                ProblemKind::FailedRequests => is_down,
+                _ => false,
+            },
             AlertAspect::Condition => {
                 is_down
                     || (spell.finding.crash.is_some()
@@ -154,6 +196,18 @@ impl<'a> LedgerEditor<'a> {
             return self.has_room_for(topic) && spell.has_lasted(self.watch.after);
         };
         let age = self.view.at.duration_since(told.told_at);
+        if told.role == TopicRole::Flapping {
+            let is_lasting =
+                spell.present.0 >= self.watch.after.0 * SETTLING_FACTOR && spell.absent == Millis(0);
+            let was_told_lasting =
+                told.told_at.duration_since(spell.since).0 >= self.watch.after.0 * SETTLING_FACTOR;
+            let is_due = told.messages == 1 || age >= JOB_INTERVAL;
+            let is_worse = told.level < spell.finding.level && spell.critical >= self.watch.after;
+            let is_other_version = spell.since > told.told_at
+                && spell.has_lasted(self.watch.after)
+                && self.watch.falls.is_after_deploy(topic);
+            return (is_lasting && !was_told_lasting && is_due) || is_worse || is_other_version;
+        }
         let job_pause = if told.messages < PROMPT_JOB_MESSAGES { self.watch.after } else { JOB_INTERVAL };
         let has_relapsed =
             spell.is_relapse && spell.since > told.told_at && spell.has_lasted(self.watch.after);
@@ -214,14 +268,27 @@ impl<'a> LedgerEditor<'a> {
         }
         let has_cause = host.is_some() || fallen.iter().any(|(topic, _)| is_fall(topic));
         for (topic, spell) in &fallen {
-            let may_follow =
-                matches!(spell.finding.subject, ProblemSubject::Service(_) | ProblemSubject::Links);
+            let may_follow = match &topic.aspect {
+                AlertAspect::Item { kind, .. } => {
+                    let is_outage = |(it, its): &(&AlertTopic, &TopicSpell)| {
+                        it.down_service().is_some() && its.finding.site == spell.finding.site
+                    };
+                    let kind = ProblemKind::from(kind.as_str());
+                    matches!(kind, ProblemKind::FailedRequests | ProblemKind::UnfitStandby)
+                        || (kind == ProblemKind::Certificate && fallen.iter().any(is_outage))
+                }
+                _ => matches!(spell.finding.subject, ProblemSubject::Service(_) | ProblemSubject::Links),
+            };
             let follows = (may_follow && has_cause) || !spell.has_lasted(self.watch.moment());
             let leads = is_fall(topic) || host.is_some_and(|(cause, _)| cause == *topic);
             let role = if follows && !leads { TopicRole::Consequence } else { TopicRole::Main };
             self.note_told(topic, spell, role);
         }
-        let (title, lines) = word_fall(self.view, &fallen);
+        let (mut title, mut lines) = word_fall(self.view, &fallen);
+        if let Some((clause, line)) = self.note_flapping(&fallen) {
+            title = append_clause(&title, &clause);
+            lines.push(line);
+        }
         let mut summary = vec![title];
         if fallen.iter().any(|(topic, _)| topic.aspect == AlertAspect::Quorum) {
             let mut stopping = list_quorum_dependants(self.view, state);
@@ -239,6 +306,22 @@ impl<'a> LedgerEditor<'a> {
             news: MessageNews { down, ..MessageNews::default() },
             replaces_last: false,
         })
+    }
+
+    /// Marks the topics that keep coming back, and words that. Their consequences would come back with them.
+    fn note_flapping(&mut self, fallen: &[(&AlertTopic, &TopicSpell)]) -> Option<(String, String)> {
+        let mut words = None;
+        for (topic, spell) in fallen {
+            let is_flapping = self.is_flapping(topic, spell);
+            let Some(told) = self.ledger.topics.iter_mut().find(|told| told.topic == **topic) else {
+                continue;
+            };
+            if is_flapping {
+                told.role = TopicRole::Flapping;
+                words = words.or_else(|| self.watch.falls.word_flaps(topic, spell, self.watch.after));
+            }
+        }
+        words
     }
 
     /// Reports the outages that were over before anybody could be told, together with the fall if there is one.
@@ -259,6 +342,7 @@ impl<'a> LedgerEditor<'a> {
             topic: topic.clone(),
             since: spell.since,
             until: spell.until,
+            flaps: None,
         }));
         let mut draft = self.draft_ends(&ended, sentences::summarise_report(&ended, &restarted));
         draft.lines.push("For the details, run `quorate incidents`.".to_owned());
@@ -273,141 +357,6 @@ impl<'a> LedgerEditor<'a> {
             draft.summary = fall.summary;
             draft.news.down.extend(fall.news.down);
         }
-        Some(draft)
-    }
-
-    fn draft_ends(&self, ended: &[EndedTopic], summary: String) -> MessageDraft {
-        let served = ended.iter().filter(|end| end.serves_again(self.view));
-        let recovered = served.filter_map(|end| end.topic.down_service().cloned()).collect();
-        MessageDraft {
-            is_fall: false,
-            level: Severity::Warning,
-            since: ended.iter().map(|end| end.since).min().unwrap_or(self.view.at),
-            summary,
-            lines: sentences::describe_ends(ended),
-            news: MessageNews { recovered, ..MessageNews::default() },
-            replaces_last: false,
-        }
-    }
-
-    fn measure_absence(&self, told: &ToldTopic) -> Millis {
-        self.watch.spells.get(&told.topic).map_or(Millis(0), |spell| spell.absent)
-    }
-
-    /// True if the end of this topic waits a little, because it can probably share a message with another end.
-    fn awaits_others(&self, told: &ToldTopic, lasting: &[ToldTopic]) -> bool {
-        let after = self.watch.after;
-        let absence = self.measure_absence(told);
-        lasting.iter().filter(|other| other.role != TopicRole::Aftermath).any(|other| {
-            let is_ending = self.measure_absence(other) > Millis(0);
-            let has_followed =
-                told.topic.is_loss() && (other.since + after >= told.since || other.told_at == told.told_at);
-            let will_return = other.topic.aspect == AlertAspect::Repeats && other.topic.key == told.topic.key;
-            let is_same_service = other.role == TopicRole::Consequence && other.topic.key == told.topic.key;
-            (will_return && !is_fall(&told.topic))
-                || (has_followed && absence.0 < after.0 * 3)
-                || (is_ending && absence.0 < after.0 * 2)
-                || (is_same_service && absence < after + self.watch.moment())
-        })
-    }
-
-    fn draft_recovery(&mut self) -> Option<MessageDraft> {
-        let last = self.last.filter(|_| self.watch.sees_cluster)?;
-        let after = self.watch.after;
-        let is_urgent = self.ledger.topics.iter().any(|told| {
-            told.topic.down_service().is_some()
-                && self.measure_absence(told) >= after.max(LONGEST_RECOVERY_WAIT)
-        });
-        // A message that cannot wait takes along the ends that are nearly due.
-        let calm = if is_urgent { after - self.watch.moment() } else { after };
-        let (mut over, lasting): (Vec<ToldTopic>, Vec<ToldTopic>) =
-            self.ledger.topics.iter().cloned().partition(|told| self.measure_absence(told) >= calm);
-        let is_resolved =
-            last.incident.is_open() && lasting.iter().all(|told| told.role == TopicRole::Aftermath);
-        let is_main = |told: &ToldTopic| told.role == TopicRole::Main;
-        let is_due = is_urgent
-            || is_resolved
-            || over.iter().any(|told| is_main(told) && !self.awaits_others(told, &lasting));
-        self.ledger.topics = lasting;
-        if !is_due {
-            for told in over.into_iter().filter(is_main) {
-                self.ledger.put_topic(told);
-            }
-            return None;
-        }
-        if over.iter().any(is_main) {
-            over.retain(is_main);
-        }
-        over.sort_by_key(|told| rank_topic(self.view, &told.topic));
-        let unannounced = over.iter().filter(|told| told.messages == 0);
-        let down = unannounced.filter_map(|told| told.topic.down_service().cloned()).collect();
-        let ended = Vec::from_iter(over.into_iter().map(|told| EndedTopic {
-            until: self.view.at - self.measure_absence(&told),
-            since: told.since,
-            topic: told.topic,
-        }));
-        let mut draft = self.draft_ends(&ended, sentences::summarise_recovery(self.view, &ended));
-        draft.news.down = down;
-        if ended.is_empty() {
-            draft.summary = "all alerts are over".to_owned();
-        }
-        if let Some(clause) = self.describe_open_outages() {
-            draft.summary = append_clause(&draft.summary, &clause);
-        }
-        if !is_resolved {
-            draft.lines.push("To see what is still open, run `quorate alerts`.".to_owned());
-        }
-        let unheard = list_unheard_topics(last);
-        if !unheard.is_empty() && unheard.iter().all(|topic| self.ledger.find_topic(topic).is_none()) {
-            draft.replaces_last = true;
-            draft.news.afterwards = true;
-            draft.news.down.extend(last.ledger.news.down.clone());
-            draft.lines.push(format!(
-                "This message could not be sent at the time: {}",
-                last.incident.notification.summary
-            ));
-        }
-        if is_resolved {
-            let end = ended.iter().map(|end| end.until).max().unwrap_or(self.view.at);
-            let length = format_length(end.duration_since(last.incident.began_at));
-            draft.lines.push(format!(
-                "The incident is over. It lasted {length}. Its first message was: {}",
-                last.incident.cause
-            ));
-        }
-        Some(draft)
-    }
-
-    /// Names the services that are still down, or else those that have only just come up.
-    fn describe_open_outages(&self) -> Option<String> {
-        let mut open = Vec::from_iter(self.ledger.list_open());
-        open.sort_by_key(|told| rank_topic(self.view, &told.topic));
-        let list_names = |is_down: bool| {
-            let chosen = open.iter().filter(|told| (self.measure_absence(told) == Millis(0)) == is_down);
-            Vec::from_iter(chosen.filter_map(|told| Some(told.topic.down_service()?.as_str())))
-        };
-        sentences::name_with_verb(list_names(true), "is still down", "are still down")
-            .or_else(|| sentences::name_with_verb(list_names(false), "is recovering", "are recovering"))
-    }
-
-    /// New hosts have never seen the old cluster, so they can report its loss, but not the length of the outage.
-    fn draft_rebuild_report(&mut self) -> Option<MessageDraft> {
-        let view = self.view;
-        let recovery =
-            view.cluster.recovery.as_ref().filter(|it| !it.open && it.at > self.ledger.reported_at)?;
-        let is_due = self.watch.sees_cluster
-            && view.cluster.level >= FeatureLevel::V0_13
-            && (self.watch.after..REMINDER_INTERVAL).contains(&view.at.duration_since(recovery.at))
-            && !self.watch.spells.keys().any(is_fall)
-            && find_silence(view, "recovery").is_none();
-        if !is_due {
-            return None;
-        }
-        self.ledger.reported_at = recovery.at;
-        let mut draft = self.draft_ends(&[], format!("the cluster was {}", recovery.what));
-        draft.lines.push(shorten_at_word(&view.verdict.sentence, 400));
-        draft.since = recovery.at;
-        draft.news.afterwards = true;
         Some(draft)
     }
 
@@ -480,7 +429,7 @@ impl<'a> LedgerEditor<'a> {
     }
 }
 
-fn is_fall(topic: &AlertTopic) -> bool {
+pub(super) fn is_fall(topic: &AlertTopic) -> bool {
     topic.is_loss() || topic.down_service().is_some()
 }
 
@@ -493,7 +442,7 @@ pub(crate) fn list_unheard_topics(record: &TrackedIncident) -> Vec<&AlertTopic> 
     let announced = record
         .ledger
         .list_open()
-        .filter(|told| told.role == TopicRole::Main && told.told_at == notification.at);
+        .filter(|told| told.role != TopicRole::Consequence && told.told_at == notification.at);
     announced.map(|told| &told.topic).collect()
 }
 

@@ -8,7 +8,7 @@ use super::sentences::{
 };
 use super::watch::TopicSpell;
 use crate::model::cluster::ClusterView;
-use crate::trouble::problem::ProblemSubject;
+use crate::trouble::problem::{ProblemKind, ProblemSubject};
 use crate::wording::phrases::format_job_time;
 
 const MAX_CAUSE: usize = 400;
@@ -33,8 +33,11 @@ fn describe_cause((topic, spell): FallenTopic<'_>) -> String {
         ProblemSubject::Node(node) if topic.is_loss() && !spell.is_present => format!("{node} was away"),
         ProblemSubject::Service(name) => {
             let rest = cause.strip_prefix(&format!("{name}: "));
-            let rest =
-                rest.filter(|rest| topic.down_service().is_some() || rest.starts_with(&format!("{name}/")));
+            let rest = rest.filter(|rest| {
+                topic.down_service().is_some()
+                    || finding.site.is_some()
+                    || rest.starts_with(&format!("{name}/"))
+            });
             rest.unwrap_or(cause.as_str()).to_owned()
         }
         _ => cause.clone(),
@@ -59,8 +62,20 @@ pub(super) fn word_fall(view: &ClusterView, fallen: &[FallenTopic<'_>]) -> (Stri
     let mut degraded = Vec::new();
     for (topic, spell) in topics {
         let service = find_workload(spell).and_then(|name| view.services.get(name));
-        let is_repeated = shown.iter().any(|(other, _)| other.key == topic.key)
-            || (has_outage && service.is_some_and(|row| row.is_helper()));
+        let is_same = |(other, its): &FallenTopic<'_>| match &topic.aspect {
+            AlertAspect::Item { kind, .. } => {
+                let is_explained = other.key == topic.key && other.down_service().is_some();
+                (spell.finding.site.is_some() && its.finding.site == spell.finding.site)
+                    || (is_explained
+                        && matches!(
+                            kind.as_str().into(),
+                            ProblemKind::FailedRequests | ProblemKind::UnfitStandby
+                        ))
+            }
+            _ => other.key == topic.key && !matches!(other.aspect, AlertAspect::Item { .. }),
+        };
+        let is_repeated =
+            shown.iter().any(is_same) || (has_outage && service.is_some_and(|row| row.is_helper()));
         if is_repeated && topic.aspect != AlertAspect::DoubleRun {
             continue;
         }
@@ -97,7 +112,8 @@ fn write_title(shown: &[FallenTopic<'_>]) -> String {
         None => cause,
     };
     let others = shown.iter().filter(|(topic, spell)| {
-        topic.down_service().is_none() && spell.finding.subject != first.1.finding.subject
+        let is_apart = matches!(topic.aspect, AlertAspect::Item { .. }) && *topic != first.0;
+        topic.down_service().is_none() && (is_apart || spell.finding.subject != first.1.finding.subject)
     });
     let others = group_in_order(others.map(|&(topic, spell)| (&spell.finding.subject, (topic, spell))));
     let Some((_, next)) = others.first() else { return shorten_at_word(&title, MAX_TITLE) };

@@ -1,24 +1,21 @@
-//! Lists the topics of one view: its problems, and the services that do not serve, even if that is planned.
+//! Lists the topics of one view: its problems, and the outages in its record of episodes, even the planned ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{ServiceName, Version};
+use quorate_model::level::FeatureLevel;
 use quorate_model::observation::ExitReason;
-use quorate_model::probes::FAILURE_PATIENCE;
-use quorate_model::units::{Millis, WallMs};
+use quorate_model::units::WallMs;
 use quorate_state::State;
 use quorate_state::event::Severity;
 use quorate_state::incident_ledger::{AlertAspect, AlertTopic};
 
 use crate::model::cluster::{ClusterView, InstanceState, InstanceView, ServiceView};
-use crate::network::failed_requests::{ALL_REQUESTS_FAIL, SHORTEST_FAILURE, are_requests_failing};
 use crate::services::failures::advise_on_failure;
-use crate::trouble::incidents::serving::{
-    find_client_obstacle, is_down, list_instances, measure_failed_checks,
-};
-use crate::trouble::problem::{ProblemKind, ProblemSubject};
+use crate::trouble::outages::{Outage, have_visitors_failed};
+use crate::trouble::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::trouble::problems::{QUORUM_ALERT, find_problems};
-use crate::wording::words::VerdictWord;
+use crate::trouble::serving::list_instances;
 
 #[derive(Debug, Clone)]
 pub(crate) struct TopicFinding {
@@ -28,11 +25,15 @@ pub(crate) struct TopicFinding {
     pub remedy: Option<String>,
     /// True if a service only lacks some of its instances.
     pub is_degraded: bool,
-    /// For an outage: the version of the service.
+    /// The version of the service, if it is about one.
     pub version: Option<Version>,
     pub crash: Option<CrashFinding>,
-    /// For how long it has probably been so when a view first shows it.
-    pub detection_time: Millis,
+    /// Its beginning in the record of episodes.
+    pub since: Option<WallMs>,
+    /// True if it has certainly lasted since then, so that this time counts towards the wait for a message.
+    pub has_lasted_unseen: bool,
+    /// The problem of a host name that it consists of.
+    pub site: Option<(ProblemKind, String)>,
     /// True for the planned stop of a service that has no clients.
     pub can_wait: bool,
     /// True if the service may only be out of sight.
@@ -59,7 +60,9 @@ impl TopicFinding {
             is_degraded: false,
             version: None,
             crash: None,
-            detection_time: Millis(0),
+            since: None,
+            has_lasted_unseen: false,
+            site: None,
             can_wait: false,
             is_doubtful: false,
             has_failed_visitors: false,
@@ -80,7 +83,7 @@ pub(crate) fn should_serve(service: &ServiceView) -> bool {
     service.replicas.wanted > 0 && !service.stopped && !service.deleting && !service.is_helper()
 }
 
-fn choose_aspect(kind: &ProblemKind) -> AlertAspect {
+pub(super) fn choose_aspect(kind: &ProblemKind) -> AlertAspect {
     use ProblemKind as K;
     match kind {
         K::NoQuorum => AlertAspect::Quorum,
@@ -93,6 +96,30 @@ fn choose_aspect(kind: &ProblemKind) -> AlertAspect {
     }
 }
 
+/// Problems that have nothing to do with each other get a topic each, even if they share an alert.
+fn choose_topic(view: &ClusterView, problem: &Problem) -> AlertTopic {
+    use ProblemKind as K;
+    let is_apart =
+        problem.item.is_some() || matches!(problem.kind, K::Route | K::UnfitStandby | K::UnsafeUnit);
+    // A notification must not raise the feature level.
+    let aspect = if is_apart && view.cluster.level >= FeatureLevel::V0_14 {
+        AlertAspect::Item { kind: problem.kind.to_string(), name: problem.item.clone().unwrap_or_default() }
+    } else {
+        choose_aspect(&problem.kind)
+    };
+    AlertTopic { aspect, key: problem.key.clone() }
+}
+
+/// Returns the end that the record of episodes has for a topic.
+pub(super) fn find_end(view: &ClusterView, topic: &AlertTopic) -> Option<WallMs> {
+    match topic.down_service() {
+        Some(name) => view.problem_log.find_ended_outage(name).map(|outage| outage.span.until),
+        None => view
+            .problem_log
+            .find_end(|it| it.key == topic.key && !it.quiet && choose_topic(view, it) == *topic),
+    }
+}
+
 /// `started` has the services that have served since an operator last started them. The first start is no outage.
 pub(crate) fn list_findings(
     view: &ClusterView,
@@ -100,7 +127,12 @@ pub(crate) fn list_findings(
 ) -> BTreeMap<AlertTopic, TopicFinding> {
     let mut findings = BTreeMap::new();
     for problem in find_problems(view).into_iter().filter(|problem| !problem.quiet) {
+        let topic = choose_topic(view, &problem);
         let mut finding = TopicFinding::new(problem.subject, problem.level, problem.cause);
+        finding.since = problem.since;
+        finding.has_lasted_unseen = problem.kind == ProblemKind::FailedRequests;
+        finding.site =
+            problem.item.filter(|_| problem.kind.is_of_site()).map(|name| (problem.kind.clone(), name));
         finding.remedy = problem.remedy;
         finding.is_degraded = problem.kind == ProblemKind::Degraded;
         match &finding.subject {
@@ -108,48 +140,29 @@ pub(crate) fn list_findings(
                 finding.failed_runs = view.jobs.get(name).map_or(0, |job| job.failed);
             }
             ProblemSubject::Service(name) => {
-                finding.crash = list_instances(view, name).find_map(describe_crash);
+                finding.version = view.services.get(name).map(|service| service.version);
+                let is_own = matches!(topic.aspect, AlertAspect::Item { .. });
+                finding.crash = list_instances(view, name).find_map(describe_crash).filter(|_| !is_own);
             }
             _ => {}
         }
-        findings
-            .entry(AlertTopic { aspect: choose_aspect(&problem.kind), key: problem.key })
-            .or_insert(finding);
+        findings.entry(topic).or_insert(finding);
     }
-    for service in view.services.values().filter(|service| should_serve(service)) {
-        if (started.contains(&service.name) || service.verdict.level == Severity::Critical)
-            && let Some(outage) = find_outage(view, service)
+    for (name, outage) in view.problem_log.list_outages() {
+        if let Some(service) = view.services.get(name).filter(|service| should_serve(service))
+            && (started.contains(name) || service.verdict.level == Severity::Critical)
         {
-            findings.insert(outage_topic(&service.name), outage);
+            findings.insert(outage_topic(name), describe_outage(view, service, outage));
         }
     }
     findings
 }
 
-pub(crate) fn find_outage(view: &ClusterView, service: &ServiceView) -> Option<TopicFinding> {
+fn describe_outage(view: &ClusterView, service: &ServiceView, outage: &Outage) -> TopicFinding {
     let instances = || list_instances(view, &service.name);
-    // Of several instances that crash at once, one is nearly always in the first moment of a run.
-    let all_crash = service.replicas.healthy == 0
-        && service.verdict.level == Severity::Critical
-        && instances().any(|instance| instance.state == InstanceState::Failed);
-    let (cause, detection_time) = if !view.standing.quorum {
-        (explain_outage_without_quorum(view, service)?, Millis(0))
-    } else if all_crash || is_down(view, service) {
-        let hosts = service.nodes.iter().filter_map(|node| view.nodes.get(node));
-        let silent = hosts.filter(|node| !node.observed && !node.is_planned_away());
-        let silence = silent.filter_map(|node| node.heard_ms).min().map(Millis);
-        (
-            service.verdict.sentence.clone(),
-            measure_failed_checks(view, service).or(silence).unwrap_or_default(),
-        )
-    } else {
-        find_client_obstacle(service)
-            .or_else(|| find_failed_probe(view, service))
-            .or_else(|| find_failed_requests(service))?
-    };
     let has_clients =
         service.spec.find_offered_port().is_some() || service.primary.is_some() || service.traffic.is_some();
-    Some(TopicFinding {
+    TopicFinding {
         remedy: service
             .problems
             .iter()
@@ -157,25 +170,22 @@ pub(crate) fn find_outage(view: &ClusterView, service: &ServiceView) -> Option<T
             .find_map(|problem| problem.remedy.clone()),
         version: Some(service.version),
         crash: instances().find_map(describe_crash),
-        detection_time,
-        has_failed_visitors: are_requests_failing(service, WallMs(0), view.at),
+        since: Some(outage.span.from),
+        has_lasted_unseen: true,
+        site: outage.site.clone(),
+        has_failed_visitors: have_visitors_failed(service),
         can_wait: !has_clients && service.verdict.level < Severity::Warning,
         is_doubtful: service.primary.is_none()
             && instances().any(|instance| {
                 !instance.observed
                     || matches!(instance.state, InstanceState::RunningUnconfirmed | InstanceState::Unknown)
             }),
-        ..TopicFinding::new(ProblemSubject::Service(service.name.clone()), Severity::Critical, cause)
-    })
-}
-
-/// While another side may have a quorum, it may also run the service, and it announces the outage itself.
-fn explain_outage_without_quorum(view: &ClusterView, service: &ServiceView) -> Option<String> {
-    if service.verdict.word == VerdictWord::Down {
-        return Some(service.verdict.sentence.clone());
+        ..TopicFinding::new(
+            ProblemSubject::Service(service.name.clone()),
+            Severity::Critical,
+            outage.cause.clone(),
+        )
     }
-    let is_certain = !view.standing.others_may_decide && view.standing.lease_left_ms == 0;
-    (is_certain && are_requests_failing(service, WallMs(0), view.at)).then(|| ALL_REQUESTS_FAIL.to_owned())
 }
 
 /// Lists the services whose instances all stop at a deadline if no quorum renews the leases.
@@ -189,28 +199,6 @@ pub(super) fn list_quorum_dependants<'a>(view: &'a ClusterView, state: &State) -
             })
     };
     view.services.values().filter(|row| should_serve(row) && stops(&row.name)).map(|row| &row.name).collect()
-}
-
-fn find_failed_requests(service: &ServiceView) -> Option<(String, Millis)> {
-    let has_failed = service.problems.iter().any(|problem| problem.kind == ProblemKind::FailedRequests);
-    has_failed.then(|| (ALL_REQUESTS_FAIL.to_owned(), SHORTEST_FAILURE))
-}
-
-/// A failed probe is no outage if visitors have been answered since it began. Neither is one replica of several that
-/// does not answer, unless requests have failed since then.
-fn find_failed_probe(view: &ClusterView, service: &ServiceView) -> Option<(String, Millis)> {
-    let problem = service.problems.iter().find(|problem| problem.kind == ProblemKind::NoAnswer)?;
-    let logged =
-        view.problem_log.open.iter().find(|open| open.key == problem.key && open.kind == problem.kind);
-    let start = logged.and_then(|open| open.since).unwrap_or(view.at - FAILURE_PATIENCE);
-    let hosts = service.traffic.iter().flat_map(|traffic| traffic.hosts.values());
-    let streaks = Vec::from_iter(hosts.flat_map(|host| &host.streaks).filter(|streak| streak.until > start));
-    let is_outage = if streaks.is_empty() {
-        service.replicas.healthy <= 1
-    } else {
-        streaks.iter().all(|streak| streak.failed > 0)
-    };
-    is_outage.then(|| (problem.cause.clone(), FAILURE_PATIENCE))
 }
 
 pub(crate) fn describe_crash(instance: &InstanceView) -> Option<CrashFinding> {

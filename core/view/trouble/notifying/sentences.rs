@@ -7,6 +7,7 @@ use quorate_state::incident_ledger::{AlertAspect, AlertTopic};
 
 use super::findings::should_serve;
 use crate::model::cluster::ClusterView;
+use crate::trouble::problem::ProblemKind;
 use crate::wording::phrases::{format_job_time, join_some, round_to_seconds};
 
 const MAX_LISTED: usize = 8;
@@ -16,6 +17,8 @@ pub(super) struct EndedTopic {
     pub topic: AlertTopic,
     pub since: WallMs,
     pub until: WallMs,
+    /// If it was flapping: how often this node has seen it fall.
+    pub flaps: Option<usize>,
 }
 
 impl EndedTopic {
@@ -106,6 +109,12 @@ fn word_end(view: &ClusterView, end: &EndedTopic) -> (String, [&'static str; 2])
     let parts = Vec::from_iter(end.topic.key.split('/'));
     match (&end.topic.aspect, parts.as_slice()) {
         (AlertAspect::Quorum, _) => ("the quorum".to_owned(), BACK),
+        (AlertAspect::Outage(service), _) if end.serves_again(view) && has_failing_site(view, service) => {
+            (name, ["is up again, but only in part,", "are up again, but only in part,"])
+        }
+        (AlertAspect::Item { kind, name: item }, _) if let Some(what) = name_item(kind, item, &parts) => {
+            (what, IN_ORDER)
+        }
         (AlertAspect::Outage(_), _) if end.serves_again(view) => (name, ["is up again", "are up again"]),
         (AlertAspect::Outage(_), _) => (name, STOPPED),
         (AlertAspect::Absence, _) => {
@@ -129,6 +138,20 @@ fn word_end(view: &ClusterView, end: &EndedTopic) -> (String, [&'static str; 2])
     }
 }
 
+fn has_failing_site(view: &ClusterView, service: &ServiceName) -> bool {
+    view.services.get(service).is_some_and(|row| row.sites.iter().any(|site| site.has_own_trouble()))
+}
+
+fn name_item(kind: &str, item: &str, parts: &[&str]) -> Option<String> {
+    Some(match (ProblemKind::from(kind), parts) {
+        (ProblemKind::Certificate, _) => format!("the certificate of {item}"),
+        (ProblemKind::FailedRequests, _) => item.to_owned(),
+        (ProblemKind::LowDisk, [_, node, _]) => format!("the disk of {item} on {node}"),
+        (ProblemKind::Receiver, _) => format!("the receiver {item}"),
+        _ => return None,
+    })
+}
+
 /// Takes the parts of an alert's key, because the ledger keeps nothing else of a problem.
 fn name_alert_subject(parts: &[&str]) -> String {
     match parts {
@@ -146,6 +169,7 @@ fn name_alert_subject(parts: &[&str]) -> String {
         ["service", name, .., "backup"] | ["backup", name] => format!("the backup of {name}"),
         ["service", name, "data"] => format!("the protection of the data of {name}"),
         [kind @ ("job" | "token"), name] => format!("the {kind} {name}"),
+        ["receivers"] => "the delivery of messages".to_owned(),
         ["backup"] => "the cluster's backup".to_owned(),
         ["links", ..] => "the network".to_owned(),
         ["parent"] => "the link to the parent cluster".to_owned(),
@@ -157,6 +181,13 @@ fn name_alert_subject(parts: &[&str]) -> String {
 pub(super) fn summarise_recovery(view: &ClusterView, ended: &[EndedTopic]) -> String {
     let mut ended = Vec::from_iter(ended);
     ended.sort_by_key(|end| !end.serves_again(view));
+    let (settled, ended): (Vec<_>, Vec<_>) = ended.into_iter().partition(|end| end.flaps.is_some());
+    let settled = group_in_order(settled.into_iter().map(|end| (word_end(view, end).0, ())));
+    let settled = name_with_verb(
+        settled.iter().map(|(name, _)| name.as_str()).collect(),
+        "has settled",
+        "have settled",
+    );
     let groups = group_in_order(ended.into_iter().map(|end| {
         let (name, predicate) = word_end(view, end);
         (predicate, (name, end.length()))
@@ -167,7 +198,7 @@ pub(super) fn summarise_recovery(view: &ClusterView, ended: &[EndedTopic]) -> St
         let what = name_with_verb(distinct.into_iter().map(|(name, _)| name).collect(), one, many)?;
         Some(format!("{what} after {}", format_length(longest)))
     });
-    Vec::from_iter(clauses).join("; ")
+    Vec::from_iter(clauses.chain(settled)).join("; ")
 }
 
 /// Such as `web was down for about 78 s; n1 was off or restarting`.
@@ -188,7 +219,7 @@ pub(super) fn summarise_report(missed: &[EndedTopic], restarted: &[&NodeId]) -> 
 /// Outages that began and ended at about the same time share a line.
 pub(super) fn describe_ends(ended: &[EndedTopic]) -> Vec<String> {
     let is_near = |one: WallMs, other: WallMs| one.0.abs_diff(other.0) <= 10_000;
-    let outages = || ended.iter().filter(|end| end.topic.down_service().is_some());
+    let outages = || ended.iter().filter(|end| end.topic.down_service().is_some() && end.flaps.is_none());
     let groups = group_in_order(outages().map(|end| {
         (outages().position(|other| is_near(other.since, end.since) && is_near(other.until, end.until)), end)
     }));
@@ -202,7 +233,18 @@ pub(super) fn describe_ends(ended: &[EndedTopic]) -> Vec<String> {
         let since = format_job_time(ends.iter().map(|end| end.since).min()?, "UTC");
         Some(format!("{what} {length}, from {since}."))
     });
-    limit_lines(lines.collect())
+    let flaps = ended.iter().filter_map(|end| {
+        // A node that has restarted meanwhile has not seen them all.
+        let times = Some(end.flaps?)
+            .filter(|count| *count > 2)
+            .map(|count| format!(" {count} times"))
+            .unwrap_or_default();
+        Some(format!(
+            "It came and went{times}, and has stayed away since {}.",
+            format_job_time(end.until, "UTC")
+        ))
+    });
+    limit_lines(lines.chain(flaps.take(1)).collect())
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Measures how long each topic has lasted, including the time in which this node could not see the cluster.
+//! Decides how much of each topic counts towards a message: the episodes that follow each other closely, and the time in
+//! which this node could not see the cluster. Their beginnings and ends come from the record of episodes.
 //!
 //! Every node that could notify keeps its own watch, so a new leader does not begin to count again.
 
@@ -7,14 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::ids::{BootId, ClusterId, LeaseEpoch, NodeId, ServiceName};
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
-use quorate_state::incident_ledger::{AlertAspect, AlertTopic, IncidentLedger};
+use quorate_state::incident_ledger::{AlertAspect, AlertTopic, IncidentLedger, TopicRole};
 use serde::{Deserialize, Serialize};
 
-use super::findings::{TopicFinding, find_outage, list_findings, outage_topic, quorum_topic, should_serve};
+use super::findings::{TopicFinding, find_end, list_findings, outage_topic, quorum_topic, should_serve};
+use super::flapping::FallMemory;
 use crate::model::cluster::{ClusterView, NodeView};
 use crate::trouble::alerts::find_silence;
-use crate::trouble::incidents::serving::{is_serving, list_instances};
 use crate::trouble::problem::ProblemSubject;
+use crate::trouble::serving::{is_serving, list_instances};
 
 /// How long an alert still counts as critical after it was last critical. A crash-looping service is briefly up;
 /// reported as a warning at that moment, it would cause a second notification right afterwards.
@@ -94,6 +96,7 @@ impl TopicSpell {
 pub(crate) struct TopicWatch {
     pub after: Millis,
     pub spells: BTreeMap<AlertTopic, TopicSpell>,
+    pub falls: FallMemory,
     pub last_sight: Option<LastClusterSight>,
     /// True if the newest view had a quorum and a lease.
     pub sees_cluster: bool,
@@ -153,7 +156,7 @@ impl TopicWatch {
         });
         started.retain(|name| view.services.get(name).is_some_and(|row| should_serve(row)));
         for row in view.services.values().filter(|row| should_serve(row) && row.replicas.healthy > 0) {
-            if !started.contains(&row.name) && find_outage(view, row).is_none() {
+            if !started.contains(&row.name) && view.problem_log.find_outage(&row.name).is_none() {
                 started.insert(row.name.clone());
             }
         }
@@ -171,11 +174,18 @@ impl TopicWatch {
             let Some(mut finding) = findings.remove(topic) else {
                 if self.sees_cluster {
                     spell.absent = spell.absent + passed;
+                    let end =
+                        find_end(view, topic).filter(|end| *end >= spell.since && !spell.spans_blackout);
+                    spell.until = end.unwrap_or(spell.until);
+                } else if spell.absent == Millis(0) && spell.is_settled {
+                    // What people know of lasts until a view shows otherwise.
+                    spell.until = view.at;
                 }
                 continue;
             };
             // The short pause of a deploy that went well is no part of the next deploy's outage.
             let follows_good_deploy = spell.absent > Millis(0)
+                && topic.down_service().is_some()
                 && spell.finding.version != finding.version
                 && spell.finding.crash.is_none()
                 && !spell.is_settled
@@ -187,6 +197,11 @@ impl TopicWatch {
             spell.present = spell.present + passed;
             spell.absent = Millis(0);
             spell.until = view.at;
+            if let Some(since) = finding.since.filter(|_| topic.down_service().is_some() && !spell.is_relapse)
+            {
+                // The fronts report the first failures a little later.
+                spell.since = spell.since.min(since);
+            }
             if !view.standing.others_may_decide {
                 spell.present_without_others = spell.present_without_others + passed;
             }
@@ -201,12 +216,13 @@ impl TopicWatch {
             spell.finding = finding;
         }
         for (topic, finding) in findings {
-            // A host that has been silent for longer is not what has just stopped the service.
-            let unseen = Some(finding.detection_time).filter(|time| *time <= self.after).unwrap_or_default();
-            let present = unseen.min(self.after - self.moment());
             let sight = self.last_sight.as_ref().filter(|_| topic.aspect == AlertAspect::Quorum);
-            let since = sight.map_or(view.at - unseen, |sight| sight.at);
-            let is_relapse = self.spells.contains_key(&topic);
+            let earlier_end = self.spells.get(&topic).map(|earlier| earlier.until + Millis(1));
+            let recorded = finding.since.unwrap_or(view.at).max(earlier_end.unwrap_or_default()).min(view.at);
+            let since = sight.map_or(recorded, |sight| sight.at);
+            let unseen = if finding.has_lasted_unseen { view.at.duration_since(since) } else { Millis(0) };
+            let present = unseen.min(self.after - self.moment());
+            let is_relapse = earlier_end.is_some();
             self.spells.insert(
                 topic,
                 TopicSpell {
@@ -279,9 +295,13 @@ impl TopicWatch {
     /// Follows [`Self::add_view`]. Keeps a spell for each topic that was told, and drops those that need no message.
     pub fn compare_with(&mut self, view: &ClusterView, ledger: &IncidentLedger) {
         for told in &ledger.topics {
-            self.spells.entry(told.topic.clone()).or_insert_with(|| begin_unseen_spell(view.at)).is_settled =
-                true;
+            let spell = self.spells.entry(told.topic.clone()).or_insert_with(|| begin_unseen_spell(view.at));
+            spell.is_settled = true;
+            if spell.has_lasted(self.after) && told.role != TopicRole::Aftermath {
+                self.falls.add_told(&told.topic, spell);
+            }
         }
+        self.falls.forget_old(view.at, |topic| ledger.find_topic(topic).is_some());
         let after = self.after;
         self.spells.retain(|topic, spell| {
             if spell.absent == Millis(0) || ledger.find_topic(topic).is_some() {

@@ -4,13 +4,14 @@ use quorate_formats::sentences::is_uptime_wait;
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::observation::{ExitKind, Health};
 use quorate_model::reach::LinkFault;
+use quorate_model::routes::list_routes;
 use quorate_model::units::Millis;
 
 use crate::model::cluster::{ClusterView, InstanceState, InstanceView, ServiceView};
 use crate::trouble::problem::ProblemSubject;
 use crate::wording::words::VerdictWord;
 
-pub(super) fn find_service<'a>(view: &'a ClusterView, subject: &ProblemSubject) -> Option<&'a ServiceView> {
+pub(crate) fn find_service<'a>(view: &'a ClusterView, subject: &ProblemSubject) -> Option<&'a ServiceView> {
     let ProblemSubject::Service(name) = subject else { return None };
     view.services.get(name).map(AsRef::as_ref)
 }
@@ -34,7 +35,7 @@ pub(crate) fn is_serving(service: &ServiceView, instance: &InstanceView) -> bool
 }
 
 /// Returns the only instance that serves, if it runs on the viewer and nothing checks whether it is ready.
-pub(super) fn find_own_unchecked<'a>(
+pub(crate) fn find_own_unchecked<'a>(
     view: &'a ClusterView,
     service: &'a ServiceView,
 ) -> Option<&'a InstanceView> {
@@ -44,7 +45,11 @@ pub(super) fn find_own_unchecked<'a>(
     (is_unchecked && serving.next().is_none()).then_some(own)
 }
 
-pub(super) fn is_wanted(service: &ServiceView) -> bool {
+pub(crate) fn has_routes(service: &ServiceView) -> bool {
+    !list_routes(&service.spec.labels).is_empty()
+}
+
+pub(crate) fn is_wanted(service: &ServiceView) -> bool {
     service.replicas.wanted > 0 && !service.stopped && !service.deleting
 }
 
@@ -66,7 +71,7 @@ pub(crate) fn is_down(view: &ClusterView, service: &ServiceView) -> bool {
 
 /// A host that refuses connections to its node's port is running and reachable. If another link to it fails in a
 /// different way, the refusal may come from a firewall in between.
-pub(super) fn is_only_process_gone(view: &ClusterView, node: &NodeId) -> bool {
+pub(crate) fn is_only_process_gone(view: &ClusterView, node: &NodeId) -> bool {
     let mut broken = view.links.rows.iter().filter(|link| link.to == *node && !link.ok).peekable();
     broken.peek().is_some() && broken.all(|link| link.fault == Some(LinkFault::Refused))
 }

@@ -20,23 +20,23 @@ impl TimeSpan {
     }
 
     /// True if the spans do more than touch.
-    pub(super) fn overlaps(self, other: Self) -> bool {
+    pub(crate) fn overlaps(self, other: Self) -> bool {
         self.from < other.until && other.from < self.until
     }
 
     /// Returns the parts of this span that the others cover. They must be sorted.
-    pub(super) fn list_overlaps(self, others: &[Self]) -> Vec<Self> {
+    pub(crate) fn list_overlaps(self, others: &[Self]) -> Vec<Self> {
         self.list_gaps(&self.list_gaps(others))
     }
 
     /// Returns how much of this span the others cover. They must not overlap one another.
-    pub(super) fn measure_cover(self, others: &[Self]) -> Millis {
+    pub(crate) fn measure_cover(self, others: &[Self]) -> Millis {
         let overlap = |other: &Self| self.until.min(other.until).duration_since(self.from.max(other.from)).0;
         Millis(others.iter().map(overlap).sum())
     }
 
     /// Returns the parts of this span that the others leave open. They must be sorted.
-    pub(super) fn list_gaps(self, others: &[Self]) -> Vec<Self> {
+    pub(crate) fn list_gaps(self, others: &[Self]) -> Vec<Self> {
         let mut gaps = Vec::new();
         let mut from = self.from;
         for other in others {
@@ -50,12 +50,12 @@ impl TimeSpan {
 }
 
 /// Returns the parts of the spans that the others leave open. The others must be sorted.
-pub(super) fn subtract_spans(spans: &[TimeSpan], others: &[TimeSpan]) -> Vec<TimeSpan> {
+pub(crate) fn subtract_spans(spans: &[TimeSpan], others: &[TimeSpan]) -> Vec<TimeSpan> {
     spans.iter().flat_map(|span| span.list_gaps(others)).collect()
 }
 
 /// Sorts spans, and joins those that overlap.
-pub(super) fn unite_spans(spans: impl Iterator<Item = TimeSpan>) -> Vec<TimeSpan> {
+pub(crate) fn unite_spans(spans: impl Iterator<Item = TimeSpan>) -> Vec<TimeSpan> {
     let mut sorted: Vec<TimeSpan> = spans.collect();
     sorted.sort_unstable();
     let mut united: Vec<TimeSpan> = Vec::new();
