@@ -15,7 +15,7 @@ pub const RESPONSE_BOUNDS_MS: [u64; 12] = [5, 10, 25, 50, 100, 250, 500, 1_000, 
 /// The counts travel in each heartbeat, so a host counts no more services than this.
 pub const MAX_COUNTED_SERVICES: usize = 500;
 /// The limit for the host names of all those services together.
-pub const MAX_COUNTED_SITES: usize = 1_000;
+pub const MAX_COUNTED_SITES: usize = 700;
 const MAX_HOST_BYTES: usize = 253;
 
 /// The counts of one process of a front.

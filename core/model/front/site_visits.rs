@@ -29,6 +29,9 @@ pub struct SiteVisits {
     pub slices: Vec<VisitSlice>,
     /// When a visitor last got a good answer.
     pub last_answer: Option<WallMs>,
+    /// When a request last failed that no client can have provoked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_confirmed: Option<WallMs>,
     /// The pages that have worked before, and fail most.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failing_pages: Vec<FailingPage>,
@@ -120,17 +123,24 @@ impl SiteVisits {
     pub fn add_visits(&mut self, other: &Self) {
         other.slices.iter().for_each(|slice| self.add_slice(slice));
         self.last_answer = self.last_answer.max(other.last_answer);
+        self.last_confirmed = self.last_confirmed.max(other.last_confirmed);
         for added in &other.failing_pages {
             let Some(known) = self.failing_pages.iter_mut().find(|known| known.page == added.page) else {
                 self.failing_pages.push(added.clone());
                 continue;
             };
-            known.failed = known.failed.saturating_add(added.failed);
-            if added.in_a_row > known.in_a_row {
-                known.broken_since = added.broken_since;
+            let (older, newer) = if added.until > known.until {
+                (known.clone(), added.clone())
+            } else {
+                (added.clone(), known.clone())
+            };
+            // A front that has had no request for the page since, or whose process has ended, still takes it for broken.
+            let is_continued = newer.in_a_row > 0 && older.in_a_row > 0 && older.until >= newer.broken_since;
+            *known = FailingPage { failed: older.failed.saturating_add(newer.failed), ..newer };
+            if is_continued {
+                known.in_a_row = known.in_a_row.saturating_add(older.in_a_row);
+                known.broken_since = known.broken_since.min(older.broken_since);
             }
-            known.in_a_row = known.in_a_row.saturating_add(added.in_a_row);
-            known.until = known.until.max(added.until);
         }
     }
 
@@ -154,7 +164,7 @@ impl SiteVisits {
         let bound = |count: &mut u64| *count = (*count).min(u64::from(u32::MAX));
         self.slices.truncate(MAX_SLICES);
         self.failing_pages.truncate(MAX_FAILING_PAGES);
-        self.last_answer.iter_mut().for_each(convert);
+        self.last_answer.iter_mut().chain(&mut self.last_confirmed).for_each(convert);
         for slice in &mut self.slices {
             convert(&mut slice.at);
             bound(&mut slice.answered);

@@ -191,6 +191,7 @@ impl SiteWatch {
             || (self.requests.contains(request.mark_exactly())
                 && (request.is_read() || follows_other_visitor));
         let is_everybody = is_unserved || self.is_shared(request.address, is_confirmed, now);
+        self.visits.last_confirmed = self.visits.last_confirmed.max(is_confirmed.then_some(now));
         let failures = SliceFailures {
             from: now,
             until: now,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::counts::{FrontCounts, MAX_COUNTED_SERVICES, RequestCounts};
+use super::counts::{FrontCounts, MAX_COUNTED_SERVICES, MAX_COUNTED_SITES, RequestCounts};
 use super::site_visits::VisitsByHost;
 use super::streaks::{MAX_STREAKS, RequestStreak};
 use crate::ids::ServiceName;
@@ -100,12 +100,17 @@ impl TrafficLedger {
         }
         self.steps.push_front(step);
         self.steps.truncate(STEPS_PER_MINUTE);
+        let mut room = MAX_COUNTED_SITES;
         for (name, traffic) in &mut self.services {
             let recent = self.steps.iter().filter_map(|step| step.get(name)).copied();
             traffic.last_minute = recent.fold(RequestCounts::default(), RequestCounts::plus);
             traffic.recent_failures.retain(|burst| burst.until.0.abs_diff(now.0) <= FAILURES_KEPT.0);
             traffic.streaks = list_streaks(&self.readings, name, now);
             traffic.sites = add_up_sites(&self.readings, name, now);
+            if let Some(sites) = &mut traffic.sites {
+                *sites = std::mem::take(sites).into_iter().take(room).collect();
+                room -= sites.len();
+            }
         }
         has_changed
     }

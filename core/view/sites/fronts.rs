@@ -17,8 +17,8 @@ pub(crate) struct FrontFacts {
     pub hosts: BTreeSet<NodeId>,
     /// The certificates that each of those reports for a name. A front leaves out most of the valid ones.
     pub certificates: BTreeMap<String, Vec<(NodeId, NameCertificate)>>,
-    /// The fronts whose certificate for a name a prober does not trust, each with whether that is new.
-    pub untrusted: BTreeMap<String, BTreeMap<NodeId, bool>>,
+    /// The fronts whose certificate for a name a prober does not trust, each with the probers that have trusted it before.
+    pub untrusted: BTreeMap<String, BTreeMap<NodeId, BTreeSet<NodeId>>>,
 }
 
 impl FrontFacts {
@@ -43,11 +43,17 @@ impl FrontFacts {
                 }
             }
         }
-        let reports = ctx.state.log_keepers().filter_map(|(node, _)| find_probe_report(ctx, node));
-        for found in reports.flat_map(|report| &report.untrusted).filter(|it| facts.hosts.contains(&it.node))
-        {
-            *facts.untrusted.entry(found.name.clone()).or_default().entry(found.node.clone()).or_default() |=
-                found.was_trusted;
+        for (prober, _) in ctx.state.log_keepers() {
+            let reported = find_probe_report(ctx, prober).into_iter().flat_map(|report| &report.untrusted);
+            for found in reported.filter(|it| facts.hosts.contains(&it.node)) {
+                let doubters = facts
+                    .untrusted
+                    .entry(found.name.clone())
+                    .or_default()
+                    .entry(found.node.clone())
+                    .or_default();
+                doubters.extend(found.was_trusted.then(|| prober.clone()));
+            }
         }
         facts
     }

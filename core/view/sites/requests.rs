@@ -9,8 +9,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use quorate_model::front::{
-    FailingPage, HostTraffic, LONGEST_FAILURE_GAP, MAX_SLICES, SLICE_LENGTH, SiteVisits, SliceFailures,
-    VisitSlice,
+    FailingPage, HostTraffic, LONGEST_FAILURE_GAP, MAX_SLICES, RequestStreak, SLICE_LENGTH, SiteVisits,
+    SliceFailures, VisitSlice,
 };
 use quorate_model::units::{Millis, WallMs};
 
@@ -36,6 +36,7 @@ const SHARE_REQUESTS: u64 = 30;
 /// Of the requests of real visitors, at least one in this many repeats a request that has worked.
 const CONFIRMED_ONE_IN: u64 = 50;
 const BROKEN_PAGE_FAILURES: u64 = 10;
+const MAX_SLICE_COUNT: u64 = 100_000_000;
 const MAX_NAMED_PAGES: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,7 +54,7 @@ pub(crate) struct RequestTrouble {
     pub percent: u8,
     /// True if clients cannot have provoked these failures.
     pub is_confirmed: bool,
-    /// True if the failures are those of strangers with new requests, while other visitors are served.
+    /// True if the failures are those of strangers with new requests.
     pub may_be_scan: bool,
     pub pages: Vec<String>,
 }
@@ -62,9 +63,10 @@ pub(crate) struct RequestTrouble {
 pub(crate) fn add_up_visits<'a>(hosts: impl Iterator<Item = &'a HostTraffic>, name: &str) -> SiteVisits {
     let mut sum = SiteVisits::default();
     let mut horizon = WallMs(0);
+    let mut streaks = Vec::new();
     for traffic in hosts {
         let Some(sites) = &traffic.sites else {
-            add_streaks(&mut sum, traffic);
+            streaks.extend_from_slice(&traffic.streaks);
             continue;
         };
         let Some(visits) = sites.get(name) else { continue };
@@ -73,18 +75,22 @@ pub(crate) fn add_up_visits<'a>(hosts: impl Iterator<Item = &'a HostTraffic>, na
             horizon = horizon.max(visits.slices[0].at);
         }
     }
+    add_streaks(&mut sum, &streaks);
     sum.slices.retain(|slice| slice.at >= horizon);
+    // No front serves that many, and the products of such counts cannot overflow.
+    for slice in &mut sum.slices {
+        let failures = slice.failures.iter_mut().flat_map(|it| [&mut it.count, &mut it.confirmed]);
+        failures.chain([&mut slice.answered]).for_each(|count| *count = MAX_SLICE_COUNT.min(*count));
+    }
     sum
 }
 
-/// A front's process of 0.13 reports only when all requests of a service failed, and when they were answered.
-fn add_streaks(sum: &mut SiteVisits, traffic: &HostTraffic) {
-    for streak in &traffic.streaks {
-        if streak.failed == 0 {
-            sum.last_answer = sum.last_answer.max(Some(streak.until));
-            sum.add_slice(&VisitSlice { at: streak.until, answered: 1, failures: None });
-            continue;
-        }
+/// A front's process of 0.13 does not count its answers by time, so only the failures since the last answer can be judged.
+fn add_streaks(sum: &mut SiteVisits, streaks: &[RequestStreak]) {
+    let answers = streaks.iter().filter(|streak| streak.failed == 0);
+    sum.last_answer = sum.last_answer.max(answers.map(|streak| streak.until).max());
+    let last_answer = sum.last_answer.unwrap_or_default();
+    for streak in streaks.iter().filter(|streak| streak.failed > 0 && streak.from >= last_answer) {
         for (at, count) in [(streak.from, 1), (streak.until, u64::from(streak.failed) - 1)] {
             let failures =
                 SliceFailures { from: at, until: at, count, confirmed: count, clients: Vec::new() };
@@ -241,15 +247,16 @@ fn judge_run(
     if run.is_noise(tolerated, is_total) || run.is_of_one_client() {
         return None;
     }
+    // Once an outage has lasted, only new visitors come, and those confirm nothing.
+    let was_confirmed = is_total && (was_total || visits.last_confirmed > visits.last_answer);
     let confirmed: u64 = list_failures(run.own).map(|failures| failures.confirmed).sum();
     Some(RequestTrouble {
         extent: if is_total { FailureExtent::All } else { FailureExtent::Part },
         since: run.from,
         percent: if is_total { 100 } else { measure_percent(run.list_telling_slices()) },
-        // Once an outage has lasted, only new visitors come, and those confirm nothing.
-        is_confirmed: (is_total && was_total)
+        is_confirmed: was_confirmed
             || (confirmed >= 2 && confirmed * CONFIRMED_ONE_IN >= count_answered(run.list_telling_slices())),
-        may_be_scan: !is_total
+        may_be_scan: !was_confirmed
             && confirmed * CONFIRMED_ONE_IN < count_failed(run.own)
             && list_failures(run.own).next_back().is_some_and(|failures| !failures.clients.is_empty()),
         pages: list_worst_pages(visits, run.from),

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use quorate_model::certificates::CertificateState;
 use quorate_model::front::SiteVisits;
+use quorate_model::ids::NodeId;
 use quorate_model::probes::{EntranceKind, FAILURE_PATIENCE, MAX_ROUTES_PER_SERVICE};
 use quorate_model::routes::choose_sample_name;
-use quorate_model::units::WallMs;
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::entrances::Probers;
 use quorate_state::event::Severity;
 
 use super::causes::find_predecessor;
@@ -22,6 +24,9 @@ use crate::wording::phrases::join_with_and;
 
 /// From this share on, failures that no client has provoked are worth waking somebody.
 const CRITICAL_PERCENT: u8 = 50;
+
+/// A visitor who was answered this recently, and since a probe began to fail, refutes that probe.
+const RECENT_ANSWER: Millis = Millis(600_000);
 
 pub(super) struct SiteEvidence<'a> {
     pub ctx: &'a ViewContext<'a>,
@@ -221,9 +226,19 @@ impl SiteEvidence<'_> {
         }
     }
 
+    fn has_recent_answer(&self, since: WallMs) -> bool {
+        self.visits.last_answer > Some(since.max(self.ctx.input.at - RECENT_ANSWER))
+    }
+
     fn judge_trust(&self) -> Option<SiteView> {
         let untrusted = self.fronts.untrusted.get(choose_sample_name(self.host).as_str())?;
-        untrusted.values().find(|was_trusted| **was_trusted)?;
+        // One host may have an outdated list of authorities.
+        let probers =
+            Vec::from_iter(Probers::new(self.ctx.state, self.ctx.input.observed).of_service(&self.row.name));
+        let is_refused = |(front, doubters): &(&NodeId, &BTreeSet<NodeId>)| {
+            !doubters.is_empty() && probers.iter().all(|prober| prober == front || doubters.contains(*prober))
+        };
+        let refused = Some(untrusted.iter().filter(is_refused).count()).filter(|count| *count > 0)?;
         let sentence = format!(
             "the hosts no longer trust the certificate of {}; its chain may be incomplete. If it is from a private \
              authority on purpose, run: quorate restart {}",
@@ -232,10 +247,12 @@ impl SiteEvidence<'_> {
         );
         let since = self.find_start(&ProblemKind::Certificate, self.ctx.input.at);
         // Visitors may know an authority that the hosts do not. Connections that were open prove nothing, though.
-        if self.visits.last_answer > Some(since + FAILURE_PATIENCE) {
+        let is_young = self.ctx.input.at.duration_since(since) < FAILURE_PATIENCE + FAILURE_PATIENCE;
+        if self.has_recent_answer(since + FAILURE_PATIENCE) || (is_young && self.has_recent_answer(WallMs(0)))
+        {
             return Some(self.begin_trouble(false, SiteCause::Certificate, sentence, since));
         }
-        Some(self.begin_certificate_trouble(untrusted.len(), sentence, since))
+        Some(self.begin_certificate_trouble(refused, sentence, since))
     }
 
     /// A failed probe is no outage if a visitor has been answered since it began, or if another front passes it.
@@ -248,7 +265,7 @@ impl SiteEvidence<'_> {
         let (entrance, (why, accusers)) = own.first()?;
         let hosts = BTreeSet::from_iter(own.iter().map(|(entrance, _)| &entrance.node));
         let since = self.find_start(&ProblemKind::NoAnswer, self.ctx.input.at - FAILURE_PATIENCE);
-        let is_contradicted = self.visits.last_answer > Some(since);
+        let is_contradicted = self.has_recent_answer(since);
         let is_down = hosts.len() >= self.fronts.hosts.len().min(MAX_ROUTES_PER_SERVICE) && !is_contradicted;
         Some(SiteView {
             preceded_by: find_predecessor(self.ctx.state, self.row, since),

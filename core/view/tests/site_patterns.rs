@@ -97,6 +97,7 @@ impl Pattern {
     /// The seconds before the trouble, of the trouble, and after it.
     fn list_phases(self) -> [u64; 3] {
         match self.per_hour {
+            QUIET if self.scanner.is_some() => [5 * 3_600, 180, 600],
             QUIET => [5 * 3_600, 2 * 3_600, 3_600],
             FLOOD => [10, 40, 50],
             TWENTY_IN_TWO_MINUTES => [420, 180, 240],
@@ -385,6 +386,11 @@ fn no_scanner_causes_more_than_a_warning_or_hides_an_outage() {
         ),
         ("bad bodies from one address", calm.scanned(Scan::BadBodies, 1), Nothing),
         ("bad bodies from many", calm.scanned(Scan::BadBodies, 500), AtMostWarning),
+        (
+            "bad cookies from many in the night",
+            traffic(QUIET, Fault::None).scanned(Scan::BadCookies, 500),
+            AtMostWarning,
+        ),
         ("bad cookies from one address", few.scanned(Scan::BadCookies, 1), Nothing),
         ("bad cookies from many", few.scanned(Scan::BadCookies, 500), AtMostWarning),
         ("missing numbers from one address", few.scanned(Scan::MissingNumbers, 1), AtMostWarning),
@@ -419,4 +425,24 @@ fn wording_the_problem_the_messages_and_the_incident_agree_on_the_beginning_and_
         let summary = &recovery.incident.notification.summary;
         assert!(summary.ends_with("after 3 min") || summary.ends_with("after 2 min 59 s"), "{summary}");
     }
+}
+
+#[test]
+fn trouble_that_gets_worse_counts_each_part_with_its_own_share() {
+    let mut site = PlayedSite::new();
+    let mut draw = Draw(7);
+    for (share, seconds) in [(0, 60), (10, 600), (100, 60), (0, 60)] {
+        let pattern = traffic(BUSY, Fault::Share(share));
+        for _ in 0..seconds / 5 {
+            for index in 0..100 {
+                let mut request = pattern.draw_visit(&mut draw, 0);
+                pattern.apply_fault(&mut request, &mut draw, 0, 0);
+                site.send(&request, site.scene.at + Millis(index * 50));
+            }
+            site.advance(5);
+        }
+    }
+    assert!(site.measure_downtime().0.abs_diff(120_000) <= 12_000, "{}", site.measure_downtime());
+    let statuses = Vec::from_iter(site.inbox.iter().map(|(_, message)| message.incident.notification.status));
+    assert_eq!(statuses, [IncidentStatus::Firing, IncidentStatus::Worse, IncidentStatus::Resolved]);
 }

@@ -121,6 +121,13 @@ fn flapping_hides_no_lasting_outage_no_other_service_and_no_failed_deploy() {
     assert_eq!(node.last_news(), ["web", ""]);
 
     node = WatchingNode::new();
+    flap(&mut node, 3, |node, is_down| node.set_down("web", is_down));
+    let failing =
+        Problem::of_service(&slot("web/0").service, ProblemKind::FailedRequests, "60 % fail".to_owned());
+    node.view.cluster_problems.push(failing.with_item("shop.example"));
+    assert_eq!(node.watch(40), [Worse]);
+
+    node = WatchingNode::new();
     flap(&mut node, 4, |node, is_down| node.set_down("web", is_down));
     node.service("web").version.0 += 1;
     assert_eq!(flap(&mut node, 1, |node, is_down| node.set_down("web", is_down)), [Worse, Resolved]);

@@ -31,7 +31,7 @@ pub(crate) fn list_cluster_problems(ctx: &ViewContext<'_>, view: &ClusterView) -
     problems.extend(work::list_stuck_operations(ctx, view));
     problems.extend(list_expiring_tokens(ctx));
     problems.extend(list_notify_troubles(ctx));
-    problems.extend(list_failing_receivers(view));
+    problems.extend(list_failing_receivers(ctx, view));
     problems.extend(find_host_wait(ctx.state));
     problems.extend(find_snapshot_problem(ctx.state, ctx.input.at));
     problems.extend(find_missing_voter(ctx, view));
@@ -104,19 +104,21 @@ fn list_notify_troubles(ctx: &ViewContext<'_>) -> Vec<Problem> {
 }
 
 /// Only while another receiver works, because otherwise nobody could be told. The status shows the failure either way.
-fn list_failing_receivers(view: &ClusterView) -> impl Iterator<Item = Problem> {
-    let delivery = view
-        .cluster
-        .incident
-        .as_ref()
-        .filter(|it| it.list_failures().next().is_some())
-        .map(|it| &it.delivery);
-    let errors = delivery.filter(|it| !it.reached.is_empty()).into_iter().flat_map(|it| &it.errors);
-    errors.map(|(receiver, why)| {
+fn list_failing_receivers(ctx: &ViewContext<'_>, view: &ClusterView) -> Vec<Problem> {
+    let Some(incident) = view.cluster.incident.as_ref() else { return Vec::new() };
+    let delivery = &incident.delivery;
+    // Until the first attempt of a new message has ended, nothing new is known.
+    if delivery.sender.is_some() && delivery.failures == 0 {
+        let known = ctx.episodes.open.iter().filter(|problem| problem.kind == ProblemKind::Receiver);
+        return known.map(|problem| Problem::clone(problem)).collect();
+    }
+    let is_told = incident.list_failures().next().is_some() && !delivery.reached.is_empty();
+    let describe = |(receiver, why): (&String, &String)| {
         Problem::new(RECEIVERS_ALERT, ProblemSubject::Cluster, ProblemKind::Receiver, why.clone())
             .with_item(receiver)
             .with_remedy("correct or remove that receiver, and try it with `quorate alerts --test`")
-    })
+    };
+    delivery.errors.iter().filter(|_| is_told).map(describe).collect()
 }
 
 fn list_expiring_tokens(ctx: &ViewContext<'_>) -> impl Iterator<Item = Problem> {

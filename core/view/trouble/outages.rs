@@ -174,9 +174,11 @@ fn find_outage(
     }
     if let Some(site) = service.find_down_site() {
         let mut outage = begin(OutageKind::Unanswered, site.sentence.clone(), site.since.unwrap_or(view.at));
-        if site.cause == Some(SiteCause::Requests) {
-            // Trouble that began in part has been an outage since the last answer.
+        if site.cause != Some(SiteCause::Certificate) {
+            // Trouble that began in part has been an outage since the last answer at most.
             outage.span.from = outage.span.from.max(site.last_answer.unwrap_or_default()).min(view.at);
+        }
+        if site.cause == Some(SiteCause::Requests) {
             outage.span.until = site.last_failure.unwrap_or(view.at).clamp(outage.span.from, view.at);
             outage.site = Some((ProblemKind::FailedRequests, site.name.clone()));
         } else if site.cause == Some(SiteCause::Certificate) {

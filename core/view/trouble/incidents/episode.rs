@@ -101,10 +101,25 @@ impl Episode {
         }
     }
 
+    /// The trouble of a name may have been recorded up to a restart of the node, or up to a few answers by chance.
+    pub(super) fn begin_after(mut self, earlier: Option<&Self>) -> Self {
+        let Some(earlier) = earlier.filter(|it| self.kind.is_of_site() && it.span.until > self.span.from)
+        else {
+            return self;
+        };
+        let whole = self.clone();
+        let from = earlier.span.until.min(whole.span.until);
+        self.span = TimeSpan { from, until: from };
+        self.failed_ms = Millis(0);
+        self.continue_until(&whole);
+        self
+    }
+
     /// Takes the end from a later sighting. Returns true if the downtime has grown by more than time alone tells.
     pub(super) fn continue_until(&mut self, later: &Self) -> bool {
         let added = later.span.until.duration_since(self.span.until);
-        let share = (added.0 * later.failed_ms.0).checked_div(later.span.length().0).unwrap_or(0);
+        let weighted = u128::from(added.0) * u128::from(later.failed_ms.0);
+        let share = weighted.checked_div(u128::from(later.span.length().0)).unwrap_or(0) as u64;
         let steps_before = self.failed_ms.0 / STORED_STEP.0;
         self.failed_ms = self.failed_ms + Millis(share);
         self.span.until = self.span.until.max(later.span.until);
@@ -120,7 +135,12 @@ impl Episode {
     }
 
     pub(super) fn identify(&self) -> (&ProblemSubject, &str, Severity) {
-        (&self.subject, self.kind.as_str(), self.level)
+        // The trouble of a name changes its level with its share, and must not be counted from its beginning again.
+        (
+            &self.subject,
+            self.kind.as_str(),
+            if self.kind.is_of_site() { Severity::Warning } else { self.level },
+        )
     }
 
     /// True for a problem that is listed long after it happened, so that its end says nothing.

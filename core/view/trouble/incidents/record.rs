@@ -395,7 +395,8 @@ impl TroubleRecord {
             });
             lasting.insert(position.unwrap_or(self.episodes.len()));
             let Some(position) = position else {
-                self.episodes.push(episode);
+                let earlier = self.episodes.iter().rfind(|known| known.identify() == episode.identify());
+                self.episodes.push(episode.begin_after(earlier));
                 has_changed = true;
                 continue;
             };

@@ -165,7 +165,10 @@ impl<'a> LedgerEditor<'a> {
     }
 
     fn is_explained(&self, topic: &AlertTopic, spell: &TopicSpell) -> bool {
-        let is_down = self.has_told(&topic.key, |told| told.down_service().is_some());
+        // A service that flaps stays in the ledger while it serves, and must explain nothing then.
+        let is_recent =
+            |told: &AlertTopic| self.watch.spells.get(told).is_none_or(|it| it.absent < self.watch.after);
+        let is_down = self.has_told(&topic.key, |told| told.down_service().is_some() && is_recent(told));
         let lacks_node = || self.ledger.list_open().any(|told| told.topic.is_loss());
         match &topic.aspect {
             AlertAspect::Quorum | AlertAspect::Absence | AlertAspect::Outage(_) | AlertAspect::DoubleRun => {
@@ -201,12 +204,11 @@ impl<'a> LedgerEditor<'a> {
                 spell.present.0 >= self.watch.after.0 * SETTLING_FACTOR && spell.absent == Millis(0);
             let was_told_lasting =
                 told.told_at.duration_since(spell.since).0 >= self.watch.after.0 * SETTLING_FACTOR;
-            let is_due = told.messages == 1 || age >= JOB_INTERVAL;
             let is_worse = told.level < spell.finding.level && spell.critical >= self.watch.after;
             let is_other_version = spell.since > told.told_at
                 && spell.has_lasted(self.watch.after)
                 && self.watch.falls.is_after_deploy(topic);
-            return (is_lasting && !was_told_lasting && is_due) || is_worse || is_other_version;
+            return (is_lasting && !was_told_lasting) || is_worse || is_other_version;
         }
         let job_pause = if told.messages < PROMPT_JOB_MESSAGES { self.watch.after } else { JOB_INTERVAL };
         let has_relapsed =
