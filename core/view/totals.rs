@@ -9,7 +9,6 @@ use quorate_state::event::Severity;
 
 use crate::model::cluster::ServiceView;
 use crate::releases::rollouts::describe_failed_deploy;
-use crate::trouble::outages::may_have_outage;
 
 /// The most exclusive slots that are listed for one node.
 const MAX_EXCLUSIVE: usize = 16;
@@ -88,4 +87,11 @@ impl ServiceTotals {
             }
         }
     }
+}
+
+/// False for most rows, which then need no closer look.
+fn may_have_outage(service: &ServiceView) -> bool {
+    let is_plain = service.primary.is_none() && service.addresses.is_empty();
+    let is_well = service.replicas.healthy > 0 && service.verdict.level == Severity::Ok;
+    !service.stopped && !(is_plain && is_well && service.problems.is_empty() && service.sites.is_empty())
 }

@@ -5,8 +5,7 @@ use quorate_state::event::Severity;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::model::cluster::ServiceView;
-use crate::wording::words::{VerdictWord, words};
+use crate::wording::words::words;
 
 words! {
     SiteState {
@@ -69,34 +68,5 @@ impl SiteView {
         use SiteCause as C;
         self.level >= Severity::Warning
             && matches!(self.cause, Some(C::Requests | C::Page | C::Probe | C::Certificate))
-    }
-}
-
-impl ServiceView {
-    /// Returns a name that is down although instances run, unless visitors are being served under another name.
-    pub fn find_down_site(&self) -> Option<&SiteView> {
-        let is_down = |site: &&SiteView| site.state == SiteState::Down;
-        let down = self.sites.iter().filter(is_down).find(|site| site.has_own_trouble())?;
-        let mut others = self.sites.iter().filter(|site| !is_down(site));
-        // The names of a service share its program, but not their certificates.
-        let is_shared = down.cause != Some(SiteCause::Certificate);
-        others.all(|other| is_shared && other.last_answer < down.since).then_some(down)
-    }
-
-    /// Returns the name whose trouble is the service's worst problem.
-    pub fn find_troubled_site(&self) -> Option<&SiteView> {
-        let worst = self.problems.first().filter(|problem| problem.kind.is_of_site())?;
-        self.sites.iter().find(|site| worst.item.as_ref() == Some(&site.name))
-    }
-
-    /// A service may be critical for one of its names, or for most of its requests, and still serve.
-    pub fn serves_in_part(&self) -> bool {
-        self.verdict.word != VerdictWord::Down
-            && self.problems.first().is_some_and(|problem| problem.kind.is_of_site())
-    }
-
-    /// True if the verdicts on its names say what its clients get.
-    pub(crate) fn has_judged_sites(&self) -> bool {
-        self.sites.iter().any(|site| site.state == SiteState::Serving || site.has_own_trouble())
     }
 }

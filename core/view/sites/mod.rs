@@ -12,6 +12,7 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_model::observation::Health;
 use quorate_model::routes::list_routes;
 use quorate_state::event::Severity;
 
@@ -21,8 +22,48 @@ use self::verdict::SiteEvidence;
 use crate::context::ViewContext;
 use crate::model::cluster::{InstanceView, ServiceView};
 use crate::model::sites::{SiteCause, SiteState, SiteView};
+use crate::network::probe_findings::find_probe_report;
 use crate::services::instances::is_healthy;
 use crate::trouble::problem::{Problem, ProblemKind};
+use crate::wording::words::VerdictWord;
+
+impl FrontFacts {
+    pub fn gather(ctx: &ViewContext<'_>) -> Self {
+        let mut facts = Self::default();
+        for (name, _) in ctx.state.services.iter().filter(|(_, it)| it.spec.health.certificate_port.is_some())
+        {
+            facts.name = Some(name.clone());
+            for (slot, claim) in ctx.state.claims_of(name).filter(|(_, claim)| ctx.is_seen(&claim.node)) {
+                let report = ctx.instance_report(slot, claim);
+                let Some(report) = report.filter(|it| it.phase.may_run() && it.health == Health::Healthy)
+                else {
+                    continue;
+                };
+                facts.hosts.insert(claim.node.clone());
+                for certificate in report.certificates.iter().flat_map(|all| &all.worst) {
+                    facts
+                        .certificates
+                        .entry(certificate.name.clone())
+                        .or_default()
+                        .push((claim.node.clone(), certificate.clone()));
+                }
+            }
+        }
+        for (prober, _) in ctx.state.log_keepers() {
+            let reported = find_probe_report(ctx, prober).into_iter().flat_map(|report| &report.untrusted);
+            for found in reported.filter(|it| facts.hosts.contains(&it.node)) {
+                let doubters = facts
+                    .untrusted
+                    .entry(found.name.clone())
+                    .or_default()
+                    .entry(found.node.clone())
+                    .or_default();
+                doubters.extend(found.was_trusted.then(|| prober.clone()));
+            }
+        }
+        facts
+    }
+}
 
 /// The row has everything but its problems.
 pub(crate) fn judge_sites(
@@ -75,4 +116,33 @@ pub(crate) fn add_site_problems(row: &ServiceView, problems: &mut Vec<Problem>) 
     // What visitors get says more than a probe.
     own.sort_by_key(|(is_partial, _)| *is_partial);
     problems.splice(..0, own.into_iter().map(|(_, problem)| problem));
+}
+
+impl ServiceView {
+    /// Returns a name that is down although instances run, unless visitors are being served under another name.
+    pub fn find_down_site(&self) -> Option<&SiteView> {
+        let is_down = |site: &&SiteView| site.state == SiteState::Down;
+        let down = self.sites.iter().filter(is_down).find(|site| site.has_own_trouble())?;
+        let mut others = self.sites.iter().filter(|site| !is_down(site));
+        // The names of a service share its program, but not their certificates.
+        let is_shared = down.cause != Some(SiteCause::Certificate);
+        others.all(|other| is_shared && other.last_answer < down.since).then_some(down)
+    }
+
+    /// Returns the name whose trouble is the service's worst problem.
+    pub fn find_troubled_site(&self) -> Option<&SiteView> {
+        let worst = self.problems.first().filter(|problem| problem.kind.is_of_site())?;
+        self.sites.iter().find(|site| worst.item.as_ref() == Some(&site.name))
+    }
+
+    /// A service may be critical for one of its names, or for most of its requests, and still serve.
+    pub fn serves_in_part(&self) -> bool {
+        self.verdict.word != VerdictWord::Down
+            && self.problems.first().is_some_and(|problem| problem.kind.is_of_site())
+    }
+
+    /// True if the verdicts on its names say what its clients get.
+    pub(crate) fn has_judged_sites(&self) -> bool {
+        self.sites.iter().any(|site| site.state == SiteState::Serving || site.has_own_trouble())
+    }
 }

@@ -28,6 +28,9 @@ const CRITICAL_PERCENT: u8 = 50;
 /// A visitor who was answered this recently, and since a probe began to fail, refutes that probe.
 const RECENT_ANSWER: Millis = Millis(600_000);
 
+/// A node sees within this time that its front serves another certificate.
+const CERTIFICATE_LAG: Millis = Millis(70_000);
+
 pub(super) struct SiteEvidence<'a> {
     pub ctx: &'a ViewContext<'a>,
     pub fronts: &'a FrontFacts,
@@ -209,7 +212,7 @@ impl SiteEvidence<'_> {
         };
         // A certificate may have been expired long before it was stored.
         let since =
-            self.find_start(&ProblemKind::Certificate, since.max(self.ctx.input.at - FAILURE_PATIENCE));
+            self.find_start(&ProblemKind::Certificate, since.max(self.ctx.input.at - CERTIFICATE_LAG));
         Some(self.begin_certificate_trouble(refused.len(), sentence, since))
     }
 

@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 
 use crate::incidents::{IncidentList, TroubleRecord};
-use crate::trouble::problem_log::record_episodes;
+use crate::trouble::episodes::record_episodes;
 use crate::{ClusterView, ProblemLog, find_problems};
 
 /// Returns the view as a node with this record would have built it.

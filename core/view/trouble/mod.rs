@@ -2,6 +2,7 @@
 
 pub(crate) mod alerts;
 pub(crate) mod cluster_problems;
+pub(crate) mod episodes;
 pub(crate) mod host_alerts;
 pub(crate) mod host_units;
 pub(crate) mod incident_tracker;

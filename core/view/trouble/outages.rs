@@ -10,7 +10,7 @@ use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 
 use super::problem::ProblemKind;
-use super::problem_log::ProblemLog;
+use super::problem_log::{Outage, OutageKind, OutageLog, ProblemLog};
 use super::serving::{
     find_client_obstacle, has_routes, is_down, is_only_process_gone, is_serving, is_wanted, list_instances,
     measure_failed_checks,
@@ -29,50 +29,18 @@ const VISITS_LAG: Millis = Millis(20_000);
 /// Longer than any reader of the record pauses.
 const ENDED_KEPT: Millis = Millis(600_000);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OutageKind {
-    /// No instance serves.
-    Stopped,
-    /// The primary of a database runs, but stops its clients.
-    Blocked,
-    /// Instances run, but their clients get errors or no answer.
-    Unanswered,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Outage {
-    pub kind: OutageKind,
-    pub cause: String,
-    /// While it is open, this ends with the last evidence for it.
-    pub span: TimeSpan,
-    pub noticed_at: WallMs,
-    /// The ids of the instances that were merely out of sight at the start.
-    pub unseen: Vec<String>,
-    /// The problem of a host name, if the verdict on that name is the evidence.
-    pub site: Option<(ProblemKind, String)>,
-}
-
-/// The open outage of each service, and the last one that has ended.
-#[derive(Debug, Clone, Default)]
-pub(super) struct OutageLog {
-    pub open: Arc<BTreeMap<ServiceName, Outage>>,
-    pub ended: Arc<BTreeMap<ServiceName, Outage>>,
-}
-
-/// False for most rows, which then need no closer look.
-pub(crate) fn may_have_outage(service: &ServiceView) -> bool {
-    let is_plain = service.primary.is_none() && service.addresses.is_empty();
-    let is_well = service.replicas.healthy > 0 && service.verdict.level == Severity::Ok;
-    is_wanted(service) && !(is_plain && is_well && service.problems.is_empty() && service.sites.is_empty())
-}
-
 impl OutageLog {
     /// `log` has the problems of this view already.
     pub fn record(&mut self, view: &ClusterView, log: &ProblemLog, doubtful: &BTreeSet<ServiceName>) {
         let mut open = BTreeMap::new();
         // Without a lease, a node that has a quorum may still be catching up with the log.
         let is_stale = view.standing.quorum && view.standing.lease_left_ms == 0;
-        for service in doubtful.iter().filter(|_| !is_stale).filter_map(|name| view.services.get(name)) {
+        for service in doubtful
+            .iter()
+            .filter(|_| !is_stale)
+            .filter_map(|name| view.services.get(name))
+            .filter(|it| is_wanted(it))
+        {
             let earlier = self.open.get(&service.name);
             let Some(mut outage) = find_outage(view, log, service, earlier) else { continue };
             if let Some(earlier) = earlier.filter(|earlier| earlier.kind == outage.kind) {

@@ -13,6 +13,7 @@ use quorate_model::config::{MailSecurity, SmtpReceiver};
 use crate::reporting::http_client::DeliveryError;
 
 /// A mail takes about ten round trips, and some servers delay their greeting or a refusal on purpose.
+/// The other receivers wait for it, so it cannot be long.
 const MAIL_TIMEOUT: Duration = Duration::from_secs(20);
 
 type MailTransport = AsyncSmtpTransport<Tokio1Executor>;
@@ -87,6 +88,9 @@ fn describe_error(receiver: &SmtpReceiver, error: &Error) -> String {
         Some(code) => format!("the mail server answered {code}; the node's log has its words"),
         None if error.is_response() => {
             "the server's answer is not SMTP; check the port, and smtp:// or smtps://".to_owned()
+        }
+        None if error.is_client() => {
+            format!("the mail server offers no STARTTLS, or no login with a password: {cause}")
         }
         None => cause,
     }

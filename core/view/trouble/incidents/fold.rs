@@ -22,8 +22,8 @@ use super::record::{LEAD_TIME, TroubleRecord};
 use super::report::{AffectedSubject, IncidentList, IncidentReport};
 use super::visits::{SHORTEST_OUTAGE, VisitVerdict, judge_visits};
 use crate::model::cluster::{ClusterView, NodeState};
+use crate::trouble::episodes::SHORTEST_BREAK;
 use crate::trouble::problem::{ProblemKind, ProblemSubject};
-use crate::trouble::problem_log::SHORTEST_BREAK;
 use crate::trouble::spans::{TimeSpan, subtract_spans, unite_spans};
 
 const MAX_ASKED_NODES: usize = 9;

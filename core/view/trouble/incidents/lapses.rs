@@ -9,8 +9,8 @@ use quorate_state::event::Severity;
 
 use super::episode::{CauseDetail, Episode, begin_service_episode, list_related};
 use crate::model::cluster::{ClusterView, InstanceState, InstanceView, ServiceView};
-use crate::trouble::outages::{Outage, OutageKind};
 use crate::trouble::problem::{Problem, ProblemKind};
+use crate::trouble::problem_log::{Outage, OutageKind};
 use crate::trouble::serving::{has_routes, is_serving, is_wanted, list_instances, measure_failed_checks};
 use crate::trouble::spans::TimeSpan;
 

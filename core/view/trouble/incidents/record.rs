@@ -19,8 +19,8 @@ use super::lapses::{find_unanswered, list_pauses, list_routed, list_steps, mark_
 use super::own_names::list_represented;
 use super::visits::VisitRecord;
 use crate::model::cluster::{ClusterView, InstanceState, InstanceView, NodeState, ServiceView};
-use crate::trouble::outages::{Outage, OutageKind};
 use crate::trouble::problem::{Problem, ProblemKind, ProblemSubject};
+use crate::trouble::problem_log::{Outage, OutageKind};
 use crate::trouble::problems::find_problems_and_rollbacks;
 use crate::trouble::serving::{
     find_own_unchecked, find_service, is_down, is_only_process_gone, is_serving, is_wanted, list_instances,

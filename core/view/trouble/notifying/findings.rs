@@ -12,8 +12,9 @@ use quorate_state::incident_ledger::{AlertAspect, AlertTopic};
 
 use crate::model::cluster::{ClusterView, InstanceState, InstanceView, ServiceView};
 use crate::services::failures::advise_on_failure;
-use crate::trouble::outages::{Outage, have_visitors_failed};
+use crate::trouble::outages::have_visitors_failed;
 use crate::trouble::problem::{Problem, ProblemKind, ProblemSubject};
+use crate::trouble::problem_log::Outage;
 use crate::trouble::problems::{QUORUM_ALERT, find_problems};
 use crate::trouble::serving::list_instances;
 
