@@ -36,6 +36,7 @@ declare -A TESTS_OF=(
   [podman-rootless]='^(contract::rootless::|cgroup2::limits_of_a_rootless)'
   [systemd]='^(units::|hosts::|cluster::(install|packages)::|partition::engines::unit::|partition::names::installed::|updates::an_updated_node)'
   [site]='^hosts::site::|^partition::engines::images::'
+  [mail]='^hosts::site::alerts::'
   [laptop]='^hosts::site::laptop::'
   [cgroup2]='^(cgroup2::|watchdog::a_host_whose)'
   [libvirt]='^(machines::|partition::engines::(machine|moves)::)'
@@ -222,6 +223,10 @@ has_site() { has rsync && has_netns && has_caddy && has_tutorial && [ -c /dev/ne
 install_site() {
   install_netns && install_caddy && install_tutorial && apt_install rsync mmdebstrap debian-archive-keyring && tests/parts/site-root.sh
 }
+
+# Debian's OpenSMTPD, for a host of the site.
+has_mail() { [ -e "$parts_folder/site-mail/.done" ]; }
+install_mail() { { has_site || install_site; } && tests/parts/site-packages.sh mail opensmtpd; }
 
 # What the site needs for docs/guides, and the programs of their reader.
 has_laptop() { has git ssh ssh-keygen && [ -e "$parts_folder/site-laptop/python.tar" ]; }

@@ -5,6 +5,7 @@
 //! through [`Site::act`], and people after `tests/long.sh site up`. A test takes a [`Snapshot`], causes its trouble, and
 //! judges the [`Outcome`].
 
+mod alerts;
 mod availability;
 mod by_hand;
 mod front;

@@ -11,6 +11,8 @@ from turn import Turn
 SERVICES = {"web": "web", "shop": "shop-web", "notes": "notes"}
 LONG_OUTAGE = 45
 TIME_TO_RESOLVE = 90
+# Twice the longest calm between two flaps.
+TIME_TO_SETTLE = 1800
 # Each service's seconds of downtime before the accounts were opened: as its visitors had it, and as it is recorded.
 earlier_downtime = dict.fromkeys(SERVICES.values(), (0.0, 0.0))
 
@@ -29,7 +31,9 @@ def check_messages(turn: Turn) -> Iterator[str]:
         return last.status == "resolved" if last.arrived > turn.began else not any(long_outages.values())
 
     try:
-        await_true("the last message resolves the incident", is_resolved, TIME_TO_RESOLVE)
+        # Steps that strike the same service or host in quick succession make it flap.
+        is_flapping = any("is flapping" in message.title for message in messages if message.arrived > turn.began)
+        await_true("the last message resolves the incident", is_resolved, TIME_TO_RESOLVE + TIME_TO_SETTLE * is_flapping)
     except Failure as failure:
         yield str(failure)
     arrived = [message for message in messages if message.arrived > turn.began]

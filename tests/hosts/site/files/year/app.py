@@ -6,6 +6,7 @@ An answer has the release, an id of this run of the program, the list if it was 
 import contextlib
 import http.server
 import os
+import random
 import uuid
 from pathlib import Path
 
@@ -17,6 +18,9 @@ RUN = str(uuid.uuid4())
 class Page(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         key = self.path.partition("?")[2]
+        if "%27" in key or (Path("/run/host/shared/web-sick").exists() and random.random() < 0.7):
+            self.send_error(500)
+            return
         words = [os.environ["RELEASE"], RUN]
         password = Path("db-password").read_text().strip()
         db = psycopg2.connect(host="db.quorate.internal", user="postgres", password=password, connect_timeout=3)
