@@ -49,7 +49,12 @@ impl ClusterReceivers {
         let documents = parse_documents(&convert_to_yaml(&text), &errors);
         if let Some(error) = errors.into_sorted().first() {
             let cause = "this is neither an address nor valid YAML";
-            return Err(ReceiversError { line: error.line, cause, remedy: ADDRESS_REMEDY });
+            let has_password = text
+                .lines()
+                .nth(error.line.saturating_sub(1) as usize)
+                .is_some_and(|line| line.contains("password:"));
+            let remedy = if has_password { "put the password in single quotes" } else { ADDRESS_REMEDY };
+            return Err(ReceiversError { line: error.line, cause, remedy });
         }
         let mut parser = ReceiversParser { found: Self::default(), is_url };
         let unreported = ErrorCollector::default();
@@ -173,9 +178,9 @@ impl ReceiversParser {
                 _ => return Err(error_at(&value, "a receiver of mail cannot have this key", MAIL_REMEDY)),
             }
         }
-        let parsed = SmtpReceiver::parse(item);
-        let receiver = parsed.map_err(|fault| error_at(&fault.field, fault.cause, fault.remedy))?;
-        self.add_named(item, name, NotifyReceiver::Smtp(Box::new(receiver)))
+        let parsed = SmtpReceiver::parse(item, &name);
+        let receivers = parsed.map_err(|fault| error_at(&fault.field, fault.cause, fault.remedy))?;
+        receivers.into_iter().try_for_each(|(name, receiver)| self.add_named(item, name, receiver))
     }
 
     fn add_named(

@@ -3,7 +3,7 @@
 
 use percent_encoding::percent_decode_str;
 
-use super::HiddenText;
+use super::{HiddenText, NotifyReceiver};
 use crate::document::Field;
 
 pub(super) const MAIL_REMEDY: &str = "write - {mail: ADDRESS, smtp: smtp://HOST, user: NAME, password: PASSWORD}, and the other receivers as a list too";
@@ -27,7 +27,7 @@ pub struct SmtpReceiver {
     /// The user name and the password.
     pub login: Option<(HiddenText, HiddenText)>,
     pub from: String,
-    pub to: Vec<String>,
+    pub to: String,
 }
 
 pub(super) struct MailFault<'a> {
@@ -97,13 +97,17 @@ fn parse_server(url: &str) -> Option<SmtpReceiver> {
         security,
         login: login.map(|(user, password)| (decode(user), decode(password))),
         from: String::new(),
-        to: Vec::new(),
+        to: String::new(),
     })
 }
 
 impl SmtpReceiver {
-    /// Reads the keys `mail`, `smtp`, `user`, `password` and `from` of a receiver.
-    pub(super) fn parse<'a>(item: &Field<'a>) -> Result<Self, MailFault<'a>> {
+    /// Reads the keys `mail`, `smtp`, `user`, `password` and `from`. Each recipient becomes a named receiver of its own, so
+    /// that one whom the server refuses is retried and reported, while the others get each mail once.
+    pub(super) fn parse<'a>(
+        item: &Field<'a>,
+        name: &str,
+    ) -> Result<Vec<(String, NotifyReceiver)>, MailFault<'a>> {
         let entries = item.entries();
         let find = |key: &str| {
             entries.iter().find(|(name, value)| *name == key && !value.is_null()).map(|(_, value)| value)
@@ -139,19 +143,30 @@ impl SmtpReceiver {
             Some(field) => parse_addresses(field)?.remove(0),
             None => user.unwrap_or(&to[0]).clone(),
         };
-        Ok(Self { from, to, ..receiver })
+        let address_to = |address: &String| {
+            let name = if to.len() == 1 { name.to_owned() } else { format!("{name} to {address}") };
+            (
+                name,
+                NotifyReceiver::Smtp(Box::new(Self {
+                    from: from.clone(),
+                    to: address.clone(),
+                    ..receiver.clone()
+                })),
+            )
+        };
+        Ok(to.iter().map(address_to).collect())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{ClusterReceivers, NotifyReceiver};
+    use crate::config::ClusterReceivers;
 
     fn parse(keys: &str) -> SmtpReceiver {
         let text = format!("- {{mail: 'a@example.org, Bo <b@example.org>', {keys}}}");
-        match ClusterReceivers::parse(text.as_bytes(), |_| true).unwrap().receivers.remove(0) {
-            (_, NotifyReceiver::Smtp(receiver)) => *receiver,
+        match ClusterReceivers::parse(text.as_bytes(), |_| true).unwrap().receivers.remove(1) {
+            (name, NotifyReceiver::Smtp(receiver)) if name == "mail to Bo <b@example.org>" => *receiver,
             other => panic!("{other:?}"),
         }
     }
@@ -160,7 +175,7 @@ mod tests {
     fn a_login_is_the_same_in_the_address_and_in_its_own_keys() {
         let receiver = parse("smtp: smtp://mail.example.org, user: ops@example.org, password: 'a/b#:c'");
         assert_eq!(receiver, parse("smtp: 'smtp://ops@example.org:a%2Fb%23:c@mail.example.org:587/'"));
-        assert_eq!((receiver.from.as_str(), receiver.to.len()), ("ops@example.org", 2));
+        assert_eq!(receiver.from, "ops@example.org");
         assert!(!format!("{receiver:?}").contains("a/b"));
     }
 

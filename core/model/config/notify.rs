@@ -73,8 +73,9 @@ impl ConfigFile<'_> {
         for item in
             self.get("notify.receivers").and_then(|field| field.parse_list(MAX_RECEIVERS)).unwrap_or_default()
         {
-            let Some((name, receiver)) = parse_receiver(&item, plugins) else { continue };
-            add_receiver(&mut receivers, name, receiver);
+            for (name, receiver) in parse_receivers(&item, plugins).unwrap_or_default() {
+                add_receiver(&mut receivers, name, receiver);
+            }
         }
         let after = time("notify.after").unwrap_or(defaults.after);
         NotifyConfig { after, cut_off_after: time("notify.cut_off_after").unwrap_or(after), receivers }
@@ -90,7 +91,7 @@ impl ConfigFile<'_> {
     }
 }
 
-fn parse_receiver(item: &Field<'_>, plugins: &[PluginConfig]) -> Option<(String, NotifyReceiver)> {
+fn parse_receivers(item: &Field<'_>, plugins: &[PluginConfig]) -> Option<Vec<(String, NotifyReceiver)>> {
     let map = item.parse_fields(&[
         "name", "webhook", "format", "headers", "mail", "smtp", "user", "password", "from", "command",
     ])?;
@@ -103,8 +104,8 @@ fn parse_receiver(item: &Field<'_>, plugins: &[PluginConfig]) -> Option<(String,
         {
             return other.report_error("a receiver with smtp cannot have this key", "remove it");
         }
-        return match SmtpReceiver::parse(item) {
-            Ok(receiver) => Some((name_as("mail"), NotifyReceiver::Smtp(Box::new(receiver)))),
+        return match SmtpReceiver::parse(item, &name_as("mail")) {
+            Ok(receivers) => Some(receivers),
             Err(fault) => fault.field.report_error(fault.cause, fault.remedy),
         };
     }
@@ -154,7 +155,7 @@ fn parse_receiver(item: &Field<'_>, plugins: &[PluginConfig]) -> Option<(String,
         }
         _ => return item.report_error("a receiver needs exactly one destination", RECEIVER_REMEDY),
     };
-    Some((name_as(kind), receiver))
+    Some(vec![(name_as(kind), receiver)])
 }
 
 pub(super) fn parse_target(url: &Field<'_>, headers: Option<Field<'_>>) -> Option<HttpTarget> {

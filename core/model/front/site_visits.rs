@@ -56,6 +56,8 @@ pub struct SliceFailures {
     pub count: u64,
     /// How many of them no client can have provoked.
     pub confirmed: u64,
+    /// How many of them ended because the visitor gave up.
+    pub hung: u64,
     /// The failures of the first few clients, by a short hash of their address. An address that all visitors share is
     /// no client.
     pub clients: Vec<(u16, u64)>,
@@ -69,7 +71,8 @@ pub struct FailingPage {
     pub failed: u64,
     /// The last failure.
     pub until: WallMs,
-    /// The failures since the page last worked. Those that a single client repeats count once.
+    /// The failures since the page last worked. Those of a single client count once, and so do those between which the
+    /// site gave no answer at all.
     pub in_a_row: u64,
     /// The first of those.
     pub broken_since: WallMs,
@@ -81,6 +84,7 @@ impl SliceFailures {
         self.until = self.until.max(other.until);
         self.count = self.count.saturating_add(other.count);
         self.confirmed = self.confirmed.saturating_add(other.confirmed);
+        self.hung = self.hung.saturating_add(other.hung);
         for (client, count) in &other.clients {
             match self.clients.iter_mut().find(|(known, _)| known == client) {
                 Some((_, known)) => *known = known.saturating_add(*count),

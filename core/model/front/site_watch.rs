@@ -129,7 +129,8 @@ impl SiteWatch {
             }
             _ => return None,
         };
-        self.add_failure(request, is_unserved, now).then_some(VisitProof::Fails)
+        let is_hang = result == VisitResult::Abandoned;
+        self.add_failure(request, is_unserved, is_hang, now).then_some(VisitProof::Fails)
     }
 
     fn count_answer(&mut self, now: WallMs) -> VisitProof {
@@ -147,7 +148,11 @@ impl SiteWatch {
             self.last_addresses.swap(0, 1);
         }
         self.last_addresses[0] = Some((request.address, now));
-        self.has_unsaved_pages |= self.pages.add(mark_any_visit());
+        if self.pages.add(mark_any_visit()) {
+            self.has_unsaved_pages = true;
+            // The home page has counted only for lack of any other.
+            self.visits.failing_pages.clear();
+        }
         self.requests.add(request.mark_exactly());
         self.has_several_addresses |= self.main_address.is_some_and(|(main, _)| main != request.address);
         self.main_address = Some(match self.main_address {
@@ -180,16 +185,24 @@ impl SiteWatch {
     }
 
     /// Returns false if a single client or a scanner may have provoked the failure.
-    fn add_failure(&mut self, request: &VisitRequest<'_>, is_unserved: bool, now: WallMs) -> bool {
+    fn add_failure(
+        &mut self,
+        request: &VisitRequest<'_>,
+        is_unserved: bool,
+        is_hang: bool,
+        now: WallMs,
+    ) -> bool {
         let earlier = self.last_failure.replace((request.address, request.visitor, now));
         let earlier = earlier.filter(|(_, _, at)| now.duration_since(*at) <= LONGEST_FAILURE_GAP);
         let follows_other_address = earlier.is_some_and(|(address, _, _)| address != request.address);
         let follows_other_visitor = earlier.is_some_and(|(_, visitor, _)| visitor != request.visitor);
         // A client chooses its headers and its values, so only a request that has worked just like this is a proof. The
         // front does not know the body, so for a write it takes a second visitor.
-        let is_confirmed = is_unserved
-            || (self.requests.contains(request.mark_exactly())
-                && (request.is_read() || follows_other_visitor));
+        let has_worked =
+            self.requests.contains(request.mark_exactly()) && (request.is_read() || follows_other_visitor);
+        // While the site answers others, a request that hangs may be a long poll that has had nothing to wait for so far.
+        let may_be_poll = is_hang && self.visits.last_answer > Some(now - request.took);
+        let is_confirmed = is_unserved || (has_worked && !may_be_poll);
         let is_everybody = is_unserved || self.is_shared(request.address, is_confirmed, now);
         self.visits.last_confirmed = self.visits.last_confirmed.max(is_confirmed.then_some(now));
         let failures = SliceFailures {
@@ -197,6 +210,7 @@ impl SiteWatch {
             until: now,
             count: 1,
             confirmed: u64::from(is_confirmed),
+            hung: u64::from(is_hang),
             clients: Vec::from_iter((!is_everybody).then(|| (request.address.shorten(), 1))),
         };
         self.visits.add_slice(&VisitSlice { at: now, answered: 0, failures: Some(failures) });
@@ -207,10 +221,11 @@ impl SiteWatch {
                 now,
             );
         }
-        is_everybody || (is_confirmed && follows_other_address)
+        !may_be_poll && (is_everybody || (is_confirmed && follows_other_address))
     }
 
     fn add_failing_page(&mut self, name: String, is_echoed: bool, now: WallMs) {
+        let last_answer = self.visits.last_answer;
         let pages = &mut self.visits.failing_pages;
         pages.retain(|page| {
             now.duration_since(page.until) <= if page.in_a_row > 0 { LONGEST_FAILURE_GAP } else { PAGE_CALM }
@@ -228,7 +243,7 @@ impl SiteWatch {
             page.broken_since = now;
         }
         page.failed += 1;
-        page.in_a_row += u64::from(is_echoed || page.in_a_row == 0);
+        page.in_a_row += u64::from(page.in_a_row == 0 || (is_echoed && last_answer >= Some(page.until)));
         page.until = now;
     }
 }

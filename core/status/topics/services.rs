@@ -74,9 +74,9 @@ fn word_site(
     let cost = match &site.preceded_by {
         Some(what) => {
             let what = quote_text(what);
-            forms!["That began {what}.", "{name} runs, but its visitors get errors.", "Visitors get errors."]
+            forms!["That began {what}.", "{name} runs, but it fails its visitors.", "Visitors are affected."]
         }
-        None => forms!["{name} runs, but its visitors get errors.", "Visitors get errors."],
+        None => forms!["{name} runs, but it fails its visitors.", "Visitors are affected."],
     };
     // The second line has what came before.
     let whole =

@@ -48,7 +48,7 @@ pub struct SiteView {
     /// The pages that fail most, such as `GET /orders/*`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failing_pages: Vec<String>,
-    /// True if a scanner may be provoking the failures. They then do not lower the availability.
+    /// True if the failures may be those of a scanner, or long polls. They then do not lower the availability.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_be_scan: bool,
     /// The release or the event that came just before the trouble.

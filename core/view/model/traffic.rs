@@ -49,7 +49,7 @@ fn describe_counts(counts: &RequestCounts) -> String {
     parts.extend(
         outcomes.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")),
     );
-    if counts.failures() == 0 {
+    if counts.failures() == 0 && counts.abandoned == 0 {
         parts.push("none failed".to_owned());
     }
     let [.., longest] = RESPONSE_BOUNDS_MS;

@@ -29,6 +29,8 @@ const MAX_EARLIER_ANSWERS: u64 = 100;
 const MISSED_FAILURES: u64 = 5;
 /// Trouble outlasts its last failure by twice its length, but at least by this, if no visitor comes.
 const SHORTEST_MEMORY: Millis = Millis(20_000);
+/// Without an answer for this long, all requests fail, even if only a part did before.
+const SHORTEST_OUTAGE: Millis = Millis(30_000);
 /// Nine of ten requests may fail for a while without any answer, but hardly this many.
 const FAILURES_OF_TOTAL: u64 = 50;
 /// The share is that of the last half minute, or of this many requests if those took longer.
@@ -54,8 +56,10 @@ pub(crate) struct RequestTrouble {
     pub percent: u8,
     /// True if clients cannot have provoked these failures.
     pub is_confirmed: bool,
-    /// True if the failures are those of strangers with new requests.
+    /// True if the failures are those of strangers with new requests, or may be long polls.
     pub may_be_scan: bool,
+    /// True if most of the visitors have given up waiting.
+    pub is_hang: bool,
     pub pages: Vec<String>,
 }
 
@@ -79,7 +83,8 @@ pub(crate) fn add_up_visits<'a>(hosts: impl Iterator<Item = &'a HostTraffic>, na
     sum.slices.retain(|slice| slice.at >= horizon);
     // No front serves that many, and the products of such counts cannot overflow.
     for slice in &mut sum.slices {
-        let failures = slice.failures.iter_mut().flat_map(|it| [&mut it.count, &mut it.confirmed]);
+        let failures =
+            slice.failures.iter_mut().flat_map(|it| [&mut it.count, &mut it.confirmed, &mut it.hung]);
         failures.chain([&mut slice.answered]).for_each(|count| *count = MAX_SLICE_COUNT.min(*count));
     }
     sum
@@ -93,7 +98,7 @@ fn add_streaks(sum: &mut SiteVisits, streaks: &[RequestStreak]) {
     for streak in streaks.iter().filter(|streak| streak.failed > 0 && streak.from >= last_answer) {
         for (at, count) in [(streak.from, 1), (streak.until, u64::from(streak.failed) - 1)] {
             let failures =
-                SliceFailures { from: at, until: at, count, confirmed: count, clients: Vec::new() };
+                SliceFailures { from: at, until: at, count, confirmed: count, ..SliceFailures::default() };
             sum.add_slice(&VisitSlice { at, answered: 0, failures: Some(failures).filter(|_| count > 0) });
         }
     }
@@ -162,24 +167,32 @@ impl<'a> FailureRun<'a> {
         self.own.len() > 2 && count_answered(&self.own[1..self.own.len() - 1]) == 0
     }
 
-    fn is_over(&self, now: WallMs) -> bool {
+    fn is_over(&self, is_outage: bool, now: WallMs) -> bool {
         let failed = count_failed(self.own);
         let answers_since = count_answered(self.later);
         let answered_for = self.last_answer.duration_since(self.until);
         let usual_gap = self.length().0 / failed;
-        // Once the visitors have left, a short burst of errors must not grow into an outage.
-        let memory = Millis(self.length().0 * 2).clamp(SHORTEST_MEMORY, LONGEST_FAILURE_GAP);
+        // Once the visitors have left, a short burst of errors must not grow into an outage. But nobody may be told that
+        // a real outage is over before anybody has been answered.
+        let memory = if is_outage && self.length() >= SHORTEST_OUTAGE {
+            LONGEST_FAILURE_GAP
+        } else {
+            Millis(self.length().0 * 2).clamp(SHORTEST_MEMORY, LONGEST_FAILURE_GAP)
+        };
         now.duration_since(self.until) > memory
             || (answers_since > 0 && answers_since * failed >= MISSED_FAILURES * count_answered(self.own))
             || (answered_for > Millis(0) && self.has_no_answer_within())
             || answered_for.0 >= (usual_gap * 2 * MISSED_FAILURES).max(SLICE_LENGTH.0 / 2)
     }
 
-    fn is_total(&self, was_total: bool) -> bool {
+    fn is_total(&self, earlier: Option<FailureExtent>) -> bool {
+        let was_total = earlier == Some(FailureExtent::All);
+        let silence = if earlier == Some(FailureExtent::Part) { SHORTEST_OUTAGE } else { SHORTEST_TROUBLE };
         let unanswered = list_failures(self.own).filter(|failures| failures.from > self.last_answer);
-        let has_no_answer = self.last_answer < self.own[0].at + SLICE_LENGTH
-            || unanswered.map(|failures| failures.count).sum::<u64>() >= FAILURES_OF_TOTAL;
-        (has_no_answer && self.until.duration_since(self.last_answer) >= SHORTEST_TROUBLE)
+        let silent_for = self.until.duration_since(self.last_answer);
+        let has_many = unanswered.map(|failures| failures.count).sum::<u64>() >= FAILURES_OF_TOTAL;
+        (self.last_answer < self.own[0].at + SLICE_LENGTH && silent_for >= silence)
+            || (has_many && silent_for >= SHORTEST_TROUBLE)
             // Slow requests may still fail just after the first answer.
             || (was_total && self.has_no_answer_within())
     }
@@ -241,14 +254,16 @@ fn judge_run(
     now: WallMs,
 ) -> Option<RequestTrouble> {
     let tolerated = TOLERATED_PER_MILLE / if earlier.is_some() { 2 } else { 1 };
-    let run = FailureRun::find(visits, tolerated).filter(|run| run.until > start && !run.is_over(now))?;
-    let was_total = earlier == Some(FailureExtent::All);
-    let is_total = run.is_total(was_total);
-    if run.is_noise(tolerated, is_total) || run.is_of_one_client() {
+    let run = FailureRun::find(visits, tolerated).filter(|run| run.until > start)?;
+    let is_total = run.is_total(earlier);
+    // Once an outage has lasted, only new visitors come, and those confirm nothing.
+    let was_confirmed =
+        is_total && (earlier == Some(FailureExtent::All) || visits.last_confirmed > visits.last_answer);
+    if run.is_over(was_confirmed, now) || run.is_noise(tolerated, is_total) || run.is_of_one_client() {
         return None;
     }
-    // Once an outage has lasted, only new visitors come, and those confirm nothing.
-    let was_confirmed = is_total && (was_total || visits.last_confirmed > visits.last_answer);
+    let is_hang =
+        list_failures(run.own).map(|failures| failures.hung).sum::<u64>() * 2 > count_failed(run.own);
     let confirmed: u64 = list_failures(run.own).map(|failures| failures.confirmed).sum();
     Some(RequestTrouble {
         extent: if is_total { FailureExtent::All } else { FailureExtent::Part },
@@ -258,23 +273,20 @@ fn judge_run(
             || (confirmed >= 2 && confirmed * CONFIRMED_ONE_IN >= count_answered(run.list_telling_slices())),
         may_be_scan: !was_confirmed
             && confirmed * CONFIRMED_ONE_IN < count_failed(run.own)
-            && list_failures(run.own).next_back().is_some_and(|failures| !failures.clients.is_empty()),
+            && (is_hang
+                || list_failures(run.own).next_back().is_some_and(|failures| !failures.clients.is_empty())),
+        is_hang,
         pages: list_worst_pages(visits, run.from),
     })
 }
 
 fn find_broken_page(visits: &SiteVisits, start: WallMs, now: WallMs) -> Option<RequestTrouble> {
+    // A page is broken until it has worked again, or its instances were replaced.
     let is_broken = |page: &&FailingPage| {
-        let length = page.until.duration_since(page.broken_since);
-        let usual_gap = length.0 / page.in_a_row.max(1);
-        let memory = Millis(usual_gap * 2 * MISSED_FAILURES).clamp(SHORTEST_MEMORY, LONGEST_FAILURE_GAP);
-        // A front that has had no request for the page since it works again would otherwise keep the trouble alive.
         page.in_a_row >= BROKEN_PAGE_FAILURES
-            && length >= SHORTEST_TROUBLE
+            && page.until.duration_since(page.broken_since) >= SHORTEST_TROUBLE
             && page.until > start
-            && now.duration_since(page.until) <= memory
-            // Otherwise the whole site has failed, and this page has merely not been asked for since.
-            && visits.slices.iter().any(|slice| slice.at > page.broken_since && slice.at + SLICE_LENGTH <= page.until && slice.answered > 0)
+            && now.duration_since(page.until) <= LONGEST_FAILURE_GAP
     };
     let broken = Vec::from_iter(visits.failing_pages.iter().filter(is_broken).take(MAX_NAMED_PAGES));
     let since = broken.iter().map(|page| page.broken_since).min()?;
@@ -284,6 +296,7 @@ fn find_broken_page(visits: &SiteVisits, start: WallMs, now: WallMs) -> Option<R
         percent: measure_percent(&visits.slices),
         is_confirmed: false,
         may_be_scan: false,
+        is_hang: false,
         pages: broken.into_iter().map(|page| page.page.clone()).collect(),
     })
 }

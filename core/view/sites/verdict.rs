@@ -150,7 +150,7 @@ impl SiteEvidence<'_> {
         let earlier = self.find_earlier(&ProblemKind::FailedRequests);
         let was_down = ctx.episodes.find_outage(&row.name).is_some();
         let extent = earlier.map(|_| if was_down { FailureExtent::All } else { FailureExtent::Part });
-        let RequestTrouble { extent, since, percent, is_confirmed, may_be_scan, pages } =
+        let RequestTrouble { extent, since, percent, is_confirmed, may_be_scan, is_hang, pages } =
             judge_requests(&self.visits, extent, self.serves_since.unwrap_or_default(), ctx.input.at)?;
         // The fronts forget the beginning of long trouble.
         let since = earlier.and_then(|problem| problem.since).unwrap_or(since);
@@ -164,7 +164,9 @@ impl SiteEvidence<'_> {
         if extent != FailureExtent::OnePage && !pages.is_empty() {
             sentence += &format!(", mostly {named}");
         }
-        if may_be_scan {
+        if is_hang {
+            sentence += "; they hang until their visitors give up";
+        } else if may_be_scan {
             sentence += "; a scanner may be provoking them";
         }
         sentence.extend(preceded_by.iter().map(|what| format!("; that began {what}")));

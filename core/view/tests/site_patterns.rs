@@ -427,22 +427,52 @@ fn wording_the_problem_the_messages_and_the_incident_agree_on_the_beginning_and_
     }
 }
 
-#[test]
-fn trouble_that_gets_worse_counts_each_part_with_its_own_share() {
+/// A fault, its seconds, and which of the usual requests come meanwhile.
+type Phase = (Fault, u64, fn(&DrawnRequest) -> bool);
+
+fn play_phases(phases: &[Phase]) -> PlayedSite {
+    let pattern = traffic(BUSY, Fault::None);
     let mut site = PlayedSite::new();
     let mut draw = Draw(7);
-    for (share, seconds) in [(0, 60), (10, 600), (100, 60), (0, 60)] {
-        let pattern = traffic(BUSY, Fault::Share(share));
+    for &(fault, seconds, is_sent) in phases {
         for _ in 0..seconds / 5 {
             for index in 0..100 {
                 let mut request = pattern.draw_visit(&mut draw, 0);
-                pattern.apply_fault(&mut request, &mut draw, 0, 0);
-                site.send(&request, site.scene.at + Millis(index * 50));
+                Pattern { fault, ..pattern }.apply_fault(&mut request, &mut draw, 0, 0);
+                if is_sent(&request) {
+                    site.send(&request, site.scene.at + Millis(index * 50));
+                }
             }
             site.advance(5);
         }
     }
+    site
+}
+
+fn list_statuses(site: &PlayedSite) -> Vec<IncidentStatus> {
+    site.inbox.iter().map(|(_, message)| message.incident.notification.status).collect()
+}
+
+#[test]
+fn trouble_that_gets_worse_counts_each_part_with_its_own_share() {
+    let phases = [(0, 60), (10, 600), (100, 60), (0, 60)];
+    let phases = phases.map(|(share, seconds)| -> Phase { (Fault::Share(share), seconds, |_| true) });
+    let site = play_phases(&phases);
     assert!(site.measure_downtime().0.abs_diff(120_000) <= 12_000, "{}", site.measure_downtime());
-    let statuses = Vec::from_iter(site.inbox.iter().map(|(_, message)| message.incident.notification.status));
-    assert_eq!(statuses, [IncidentStatus::Firing, IncidentStatus::Worse, IncidentStatus::Resolved]);
+    assert_eq!(
+        list_statuses(&site),
+        [IncidentStatus::Firing, IncidentStatus::Worse, IncidentStatus::Resolved]
+    );
+}
+
+#[test]
+fn nothing_is_called_recovered_because_its_visitors_have_left() {
+    let pauses: [Phase; 2] =
+        [(Fault::Page("/pay"), 600, |it| it.target != "/pay"), (Fault::Share(100), 600, |_| false)];
+    for pause in pauses {
+        let mut phases: Vec<Phase> = vec![(Fault::None, 60, |_| true), (pause.0, 90, |_| true), pause];
+        assert_eq!(list_statuses(&play_phases(&phases)), [IncidentStatus::Firing]);
+        phases.push((Fault::None, 90, |_| true));
+        assert_eq!(list_statuses(&play_phases(&phases)), [IncidentStatus::Firing, IncidentStatus::Resolved]);
+    }
 }

@@ -152,3 +152,16 @@ fn a_receiver_that_fails_is_a_problem_only_while_another_one_works() {
         );
     }
 }
+
+#[test]
+fn a_name_that_fails_together_with_another_service_has_its_own_recovery() {
+    let mut node = WatchingNode::new();
+    let failing =
+        Problem::of_service(&slot("api/0").service, ProblemKind::FailedRequests, "60 % fail".to_owned());
+    node.view.cluster_problems.push(failing.with_item("api.example"));
+    node.set_down("web", true);
+    assert_eq!(node.watch(60), [Firing]);
+    node.view.cluster_problems.clear();
+    assert_eq!(node.watch(120), [Better]);
+    assert!(node.title().contains("api.example"), "{}", node.title());
+}

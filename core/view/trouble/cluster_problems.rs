@@ -116,7 +116,7 @@ fn list_failing_receivers(ctx: &ViewContext<'_>, view: &ClusterView) -> Vec<Prob
     let describe = |(receiver, why): (&String, &String)| {
         Problem::new(RECEIVERS_ALERT, ProblemSubject::Cluster, ProblemKind::Receiver, why.clone())
             .with_item(receiver)
-            .with_remedy("correct or remove that receiver, and try it with `quorate alerts --test`")
+            .with_remedy("the nodes keep trying; if the fault lasts, correct or remove that receiver")
     };
     delivery.errors.iter().filter(|_| is_told).map(describe).collect()
 }

@@ -52,16 +52,15 @@ fn build_mail(receiver: &SmtpReceiver, subject: &str, text: String) -> Option<Me
     // This header keeps absence notes from answering.
     let automatic =
         HeaderValue::new(HeaderName::new_from_ascii_str("Auto-Submitted"), "auto-generated".to_owned());
-    let mut mail = Message::builder()
+    Message::builder()
         .from(parse_mailbox(&receiver.from)?)
+        .to(parse_mailbox(&receiver.to)?)
         .subject(subject)
         .message_id(None)
         .header(ContentType::TEXT_PLAIN)
-        .raw_header(automatic);
-    for address in &receiver.to {
-        mail = mail.to(parse_mailbox(address)?);
-    }
-    mail.body(text).ok()
+        .raw_header(automatic)
+        .body(text)
+        .ok()
 }
 
 fn build_transport(receiver: &SmtpReceiver) -> Result<MailTransport, Error> {
@@ -73,8 +72,7 @@ fn build_transport(receiver: &SmtpReceiver) -> Result<MailTransport, Error> {
     if let Some((user, password)) = &receiver.login {
         builder = builder.credentials(Credentials::new(user.0.clone(), password.0.clone()));
     }
-    // One mailbox that no longer exists must not keep the alert from the others.
-    Ok(builder.port(receiver.port).allow_partial_recipients(true).build())
+    Ok(builder.port(receiver.port).build())
 }
 
 /// The codes for logins are those of RFC 4954.
@@ -85,12 +83,20 @@ fn describe_error(receiver: &SmtpReceiver, error: &Error) -> String {
         Some(530) if receiver.login.is_none() => {
             "the mail server wants a user and a password (530)".to_owned()
         }
+        Some(code @ (550 | 553)) => format!("the mail server refused the recipient or the sender ({code})"),
         Some(code) => format!("the mail server answered {code}; the node's log has its words"),
         None if error.is_response() => {
             "the server's answer is not SMTP; check the port, and smtp:// or smtps://".to_owned()
         }
         None if error.is_client() => {
             format!("the mail server offers no STARTTLS, or no login with a password: {cause}")
+        }
+        // The library has no kinds for the errors of TLS.
+        None if cause.contains("certificate") => {
+            format!("this host does not accept the mail server's certificate: {cause}")
+        }
+        None if receiver.security == MailSecurity::Tls && receiver.port != 465 => {
+            format!("{cause}; if this port begins in plain text, write smtp:// for STARTTLS")
         }
         None => cause,
     }

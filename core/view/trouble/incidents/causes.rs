@@ -127,7 +127,11 @@ fn is_same_trouble(later: &Episode, earlier: &Episode) -> bool {
     let is_of_node = |episode: &Episode| matches!(episode.subject, ProblemSubject::Node(_));
     match (is_of_workload(later), is_of_workload(earlier)) {
         (true, true) if is_same_subject => {
-            follows || later.is_reminder() || earlier.is_reminder() || earlier.is_downtime()
+            follows
+                || later.is_reminder()
+                || earlier.is_reminder()
+                || earlier.is_downtime()
+                || earlier.failed_ms > Millis(0)
         }
         // A front and the service of the name report the same certificate.
         (true, true) if later.kind == ProblemKind::Certificate && earlier.kind == later.kind => {
@@ -174,7 +178,7 @@ fn rank_as_cause(episode: &Episode) -> u8 {
         _ if !is_of_workload(episode) => 4,
         ProblemKind::FailedDeploy | ProblemKind::SuspectChange => 5,
         ProblemKind::RepeatedExits => 6,
-        ProblemKind::Down | ProblemKind::NoWrites | ProblemKind::NoAnswer => 7,
+        ProblemKind::Down | ProblemKind::NoWrites | ProblemKind::NoAnswer | ProblemKind::FailedRequests => 7,
         _ => 8,
     }
 }

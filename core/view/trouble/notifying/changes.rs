@@ -224,7 +224,9 @@ impl<'a> LedgerEditor<'a> {
         let moment = self.watch.moment();
         let is_between_crashes =
             self.watch.sees_cluster && spell.finding.crash.is_some() && spell.absent < moment;
+        let is_known = matches!(topic.aspect, AlertAspect::Item { .. }) && self.is_explained(topic, spell);
         self.ledger.find_topic(topic).is_none()
+            && !is_known
             && (spell.is_present || is_between_crashes)
             && (!is_fall(topic) || spell.has_lasted(moment))
     }
@@ -271,17 +273,23 @@ impl<'a> LedgerEditor<'a> {
         let has_cause = host.is_some() || fallen.iter().any(|(topic, _)| is_fall(topic));
         for (topic, spell) in &fallen {
             let may_follow = match &topic.aspect {
+                // The trouble of a name ends with a message of its own, unless it is the outage that is announced with it.
                 AlertAspect::Item { kind, .. } => {
-                    let is_outage = |(it, its): &(&AlertTopic, &TopicSpell)| {
-                        it.down_service().is_some() && its.finding.site == spell.finding.site
-                    };
-                    let kind = ProblemKind::from(kind.as_str());
-                    matches!(kind, ProblemKind::FailedRequests | ProblemKind::UnfitStandby)
-                        || (kind == ProblemKind::Certificate && fallen.iter().any(is_outage))
+                    fallen.iter().any(|(other, its)| match kind.as_str().into() {
+                        ProblemKind::FailedRequests => {
+                            other.down_service().is_some() && other.key == topic.key
+                        }
+                        ProblemKind::Certificate => {
+                            other.down_service().is_some() && its.finding.site == spell.finding.site
+                        }
+                        kind => kind == ProblemKind::UnfitStandby,
+                    })
                 }
                 _ => matches!(spell.finding.subject, ProblemSubject::Service(_) | ProblemSubject::Links),
             };
-            let follows = (may_follow && has_cause) || !spell.has_lasted(self.watch.moment());
+            let is_young =
+                !spell.has_lasted(self.watch.moment()) && !matches!(topic.aspect, AlertAspect::Item { .. });
+            let follows = (may_follow && has_cause) || is_young;
             let leads = is_fall(topic) || host.is_some_and(|(cause, _)| cause == *topic);
             let role = if follows && !leads { TopicRole::Consequence } else { TopicRole::Main };
             self.note_told(topic, spell, role);

@@ -3,6 +3,7 @@
 use quorate_model::level::FeatureLevel;
 use quorate_model::units::Millis;
 use quorate_state::event::Severity;
+use quorate_state::incident::IncidentStatus;
 use quorate_state::incident_ledger::{AlertAspect, MessageNews, ToldTopic, TopicRole};
 
 use super::changes::{LedgerEditor, MessageDraft, REMINDER_INTERVAL, is_fall, list_unheard_topics};
@@ -33,8 +34,15 @@ impl LedgerEditor<'_> {
     }
 
     fn is_over(&self, told: &ToldTopic, calm: Millis) -> bool {
-        let settling = || self.watch.falls.measure_settling(&told.topic, None, self.watch.after);
-        self.measure_absence(told) >= if told.role == TopicRole::Flapping { settling() } else { calm }
+        if told.role != TopicRole::Flapping {
+            return self.measure_absence(told) >= calm;
+        }
+        // The topics of one alert flap together, so they settle together.
+        let mut related =
+            self.ledger.topics.iter().filter(|it| it.role == told.role && it.topic.key == told.topic.key);
+        related.all(|it| {
+            self.measure_absence(it) >= self.watch.falls.measure_settling(&it.topic, None, self.watch.after)
+        })
     }
 
     fn date_topic(&self, told: ToldTopic) -> EndedTopic {
@@ -124,6 +132,11 @@ impl LedgerEditor<'_> {
         }
         if is_resolved {
             let end = ended.iter().map(|end| end.until).max().unwrap_or(self.view.at);
+            // What has settled may have ended long before other parts of the incident.
+            let has_settled = ended.iter().any(|end| end.flaps.is_some());
+            let last_recovery = Some(&last.incident.notification)
+                .filter(|it| has_settled && it.status == IncidentStatus::Better);
+            let end = end.max(last_recovery.map(|it| it.at - after).unwrap_or_default());
             let length = format_length(end.duration_since(last.incident.began_at));
             draft.lines.push(format!(
                 "The incident is over. It lasted {length}. Its first message was: {}",

@@ -182,9 +182,9 @@ pub(super) fn summarise_recovery(view: &ClusterView, ended: &[EndedTopic]) -> St
     let mut ended = Vec::from_iter(ended);
     ended.sort_by_key(|end| !end.serves_again(view));
     let (settled, ended): (Vec<_>, Vec<_>) = ended.into_iter().partition(|end| end.flaps.is_some());
-    let settled = group_in_order(settled.into_iter().map(|end| (word_end(view, end).0, ())));
+    let settled = group_in_order(settled.into_iter().map(|end| (&end.topic.key, word_end(view, end).0)));
     let settled = name_with_verb(
-        settled.iter().map(|(name, _)| name.as_str()).collect(),
+        settled.iter().map(|(_, names)| names[0].as_str()).collect(),
         "has settled",
         "have settled",
     );
@@ -233,7 +233,7 @@ pub(super) fn describe_ends(ended: &[EndedTopic]) -> Vec<String> {
         let since = format_job_time(ends.iter().map(|end| end.since).min()?, "UTC");
         Some(format!("{what} {length}, from {since}."))
     });
-    let flaps = ended.iter().filter_map(|end| {
+    let flaps = ended.iter().max_by_key(|end| end.flaps).and_then(|end| {
         // A node that has restarted meanwhile has not seen them all.
         let times = Some(end.flaps?)
             .filter(|count| *count > 2)
@@ -244,7 +244,7 @@ pub(super) fn describe_ends(ended: &[EndedTopic]) -> Vec<String> {
             format_job_time(end.until, "UTC")
         ))
     });
-    limit_lines(lines.chain(flaps.take(1)).collect())
+    limit_lines(lines.chain(flaps).collect())
 }
 
 #[cfg(test)]
