@@ -187,7 +187,7 @@ mod tests {
         };
         let mut route = entrance(kind, 443);
         let mut log = AnswerLog::default();
-        let mut probe = |route: &Entrance, trust, is_front_restarted| {
+        let mut probe = |route: &Entrance, trust, is_front_restarted: bool| {
             let fronts = Some((route.node.clone(), Token::default())).filter(|_| !is_front_restarted);
             log.set_fronts(fronts.into_iter().collect());
             log.begin_round(vec![route.clone()], BootMs(1));

@@ -93,5 +93,6 @@ impl ServiceTotals {
 fn may_have_outage(service: &ServiceView) -> bool {
     let is_plain = service.primary.is_none() && service.addresses.is_empty();
     let is_well = service.replicas.healthy > 0 && service.verdict.level == Severity::Ok;
-    !service.stopped && !(is_plain && is_well && service.problems.is_empty() && service.sites.is_empty())
+    let is_calm = is_plain && is_well && service.problems.is_empty() && service.sites.is_empty();
+    !service.stopped && !is_calm
 }
