@@ -215,11 +215,8 @@ impl SiteWatch {
         };
         self.visits.add_slice(&VisitSlice { at: now, answered: 0, failures: Some(failures) });
         if !is_unserved {
-            self.add_failing_page(
-                name_page(request.method, request.path),
-                is_everybody || follows_other_address,
-                now,
-            );
+            let is_echoed = !may_be_poll && (is_everybody || follows_other_address);
+            self.add_failing_page(name_page(request.method, request.path), is_echoed, now);
         }
         !may_be_poll && (is_everybody || (is_confirmed && follows_other_address))
     }

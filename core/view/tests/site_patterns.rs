@@ -45,6 +45,8 @@ enum Fault {
     Deploy,
     /// A third of all requests are long polls that their visitors leave.
     LongPolls,
+    /// Most requests are long polls, which have had nothing to wait for at first.
+    NewPolls,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -140,6 +142,10 @@ impl Pattern {
             Fault::LongPolls if draw.below(3) == 0 => {
                 request.target = "/poll".to_owned();
                 (if draw.below(4) == 0 { Answered } else { Abandoned }, 25_000)
+            }
+            Fault::NewPolls if draw.below(3) > 0 => {
+                request.target = "/poll".to_owned();
+                if second < 20 { (Answered, 20) } else { (Abandoned, 8_000) }
             }
             _ => (Answered, 20),
         };
@@ -353,6 +359,7 @@ fn trouble_is_found_behind_one_address_and_in_each_of_its_forms() {
         ("one bad front of three", traffic(BUSY, Fault::OneFront), Told(FailingInPart, Warning, 40)),
         ("a deploy", traffic(BUSY, Fault::Deploy), Nothing),
         ("long polls", traffic(BUSY, Fault::LongPolls), Nothing),
+        ("long polls that were quick at first", traffic(BUSY, Fault::NewPolls), Expected::AtMostWarning),
     ]);
 }
 
