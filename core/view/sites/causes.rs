@@ -48,5 +48,5 @@ fn describe_event(state: &State, since: WallMs) -> Option<String> {
 }
 
 pub(super) fn advise_on_certificate(site: &SiteView) -> String {
-    format!("get {} a valid certificate with its whole chain; quorate why on the front says how", site.name)
+    format!("order or store a valid certificate for {}, with its whole chain", site.name)
 }
