@@ -148,6 +148,8 @@ pub(crate) struct ImportContext<'a> {
     pub shown_variables: RefCell<BTreeSet<String>>,
     /// The values that files of variables have put into each line.
     pub secret_lines: RefCell<BTreeMap<u32, SecretValues>>,
+    /// The lines of files of variables that set a `COMPOSE_*` variable, by its name.
+    pub setting_lines: RefCell<BTreeMap<String, u32>>,
     /// By message, so that the notes of one kind become one line.
     notes: RefCell<BTreeMap<String, FoldedNote>>,
     files: RefCell<Vec<NumberedFile>>,
@@ -171,6 +173,7 @@ impl<'a> ImportContext<'a> {
             inserted_texts: RefCell::default(),
             shown_variables: RefCell::default(),
             secret_lines: RefCell::default(),
+            setting_lines: RefCell::default(),
             notes: RefCell::default(),
             files: RefCell::default(),
             line_count: Cell::new(0),
@@ -191,6 +194,18 @@ impl<'a> ImportContext<'a> {
 
     fn find_file(&self, line: u32) -> NumberedFile {
         self.files.borrow().iter().rfind(|file| file.lines_before < line).cloned().unwrap_or_default()
+    }
+
+    /// The folder after which the project's own paths are named, so that they keep their names wherever it lies.
+    pub fn find_start_folder(&self) -> String {
+        join_path("", &self.options.start_folder.clone().unwrap_or_else(|| self.find_file(1).folder))
+    }
+
+    /// For a path of an archive, the ending that it would also have in a copy of the project on a host.
+    pub fn find_archive_ending<'p>(&self, path: &'p str) -> Option<&'p str> {
+        let start = self.find_start_folder();
+        let below = path.strip_prefix(ARCHIVE_ROOT)?;
+        Some(path.strip_prefix(&start).filter(|rest| rest.starts_with('/')).unwrap_or(below))
     }
 
     pub fn find_path(&self, at: &SourceKey) -> String {
@@ -319,7 +334,7 @@ impl<'a> ImportContext<'a> {
             return self.fail(at, format!("{path} does not exist"), "create it, or correct the path");
         };
         let mut remedy = self.advise_storing_variables();
-        if below != "/.env" {
+        if below != "/.env" && path != join_path(&self.find_start_folder(), ".env") {
             remedy = format!("commit it; if it is secret, use variables instead, and {remedy}");
         }
         self.fail(at, format!(".{below} is not in the archive"), &remedy)

@@ -26,6 +26,8 @@ pub struct ImportOptions {
     pub name: Option<String>,
     /// True if the caller named a folder, so that `COMPOSE_FILE` chooses the files in it.
     pub is_folder: bool,
+    /// The folder in which Compose would be started, if the caller named one. `COMPOSE_FILE` may choose files elsewhere.
+    pub start_folder: Option<String>,
     /// The active profiles of Compose.
     pub profiles: Vec<String>,
     /// The absolute paths of the files that replace `.env`.
@@ -117,6 +119,10 @@ pub trait ImportHost {
     fn pack_folder(&self, path: &str) -> Result<Option<Vec<u8>>, String>;
     /// True if it is certain that nothing exists at the path.
     fn is_missing(&self, path: &str) -> bool;
+    /// True if it is certain that something exists at the path.
+    fn is_present(&self, path: &str) -> bool {
+        !self.is_missing(path)
+    }
     /// True if the project's stored variables stand in for this file.
     fn is_stored(&self, _path: &str) -> bool {
         false

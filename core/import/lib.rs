@@ -23,7 +23,10 @@ use std::collections::BTreeSet;
 use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_services};
 
 pub use self::build_request::{BuildChoice, BuildNetwork, BuildRecipe, BuildRequest, Dockerfile};
-pub use self::compose::{edit_variable, is_front, read_variables, review_stored_variables};
+pub use self::compose::{
+    FoundFiles, edit_variable, find_compose_files, find_override_file, is_front, read_variables,
+    review_stored_variables,
+};
 pub use self::configs::ImportedConfig;
 use self::context::ImportContext;
 pub use self::context::{MIN_HIDDEN_CHARS, Remark};

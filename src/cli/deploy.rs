@@ -52,6 +52,7 @@ const PLAN_PATIENCE: Duration = Duration::from_secs(2);
   quorate deploy web.yaml --pull   also take a newer image of the same tag
   cat web.yaml | quorate deploy -f -
   git archive HEAD | ssh HOST sudo quorate deploy - --wait
+  git archive HEAD | ssh HOST sudo quorate deploy - -f deploy/compose.yaml
 
 Either all services in the files are accepted, or none. With --wait, the command exits with 0 when
 every instance is healthy or has completed, and with 1 as soon as the new version fails.")]
@@ -74,7 +75,7 @@ pub struct PlanArgs {
 
 #[derive(Debug, Default, Args)]
 pub(super) struct FileArgs {
-    /// Service files in YAML or JSON, a folder of them, or a Compose file, crontab or unit; `-` reads stdin, which may be a tar archive
+    /// Service files in YAML or JSON, a folder of them, or a Compose file, crontab or unit; `-` reads stdin; if that is a tar archive, the other files are paths in it
     #[arg(value_name = "FILE", required_unless_present = "file")]
     paths: Vec<PathBuf>,
     /// Read this file or folder, like an argument without -f; may be repeated

@@ -127,12 +127,16 @@ fn list_files(source: &ProjectSource) -> Result<Vec<(&str, Vec<String>)>, ApiErr
 fn find_main_file(source: &ProjectSource) -> String {
     source.options.env_files.last().cloned().unwrap_or_else(|| {
         let folder = source.compose_files.first().and_then(|path| path.rsplit_once('/'));
-        format!("{}/.env", folder.map_or("", |(folder, _)| folder))
+        let folder = source.options.start_folder.as_deref().or(folder.map(|(folder, _)| folder));
+        format!("{}/.env", folder.unwrap_or_default())
     })
 }
 
 fn is_replaced_by_stored(source: &ProjectSource, path: &str) -> bool {
-    source.options.is_archive && source.options.env_files.is_empty() && path == find_main_file(source)
+    source.stored.contains(path)
+        || (source.options.is_archive
+            && source.options.env_files.is_empty()
+            && path == find_main_file(source))
 }
 
 /// How a variable of `PROJECT.env` differs from the one that runs.

@@ -53,6 +53,8 @@ pub struct ProjectSource {
 #[serde(default)]
 pub struct RecordedOptions {
     pub is_folder: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_folder: Option<String>,
     pub is_archive: bool,
     pub builds_all: bool,
     pub allows_any_node: bool,
@@ -98,7 +100,7 @@ impl ProjectSource {
         (!changes.is_empty()).then(|| format!("{file}: {}", changes.join(", ")))
     }
 
-    /// Returns the source with one file replaced.
+    /// Returns the source with one file replaced. The stored variables are replaced at every path that they stand in for.
     #[must_use]
     pub fn with_edit(&self, path: &str, text: &str) -> Self {
         let mut edited = self.clone();
@@ -110,6 +112,9 @@ impl ProjectSource {
             edited.options.variables.retain(|name, _| before.get(name) == after.get(name));
         }
         edited.set_text(path, text.to_owned());
+        if self.stored.contains(path) {
+            self.stored.iter().for_each(|same| edited.set_text(same, text.to_owned()));
+        }
         edited
     }
 }

@@ -22,11 +22,11 @@ pub(super) fn place_archive_data(project: &ComposeProject<'_>, services: &mut [C
     let context = project.context;
     let Some(host) = context.host.filter(|_| context.options.is_archive) else { return };
     let mounts = Vec::from_iter(services.iter().flat_map(|service| &service.host_mounts));
-    let root = ARCHIVE_ROOT;
+    let root = &context.find_start_folder();
     let mut volumes: BTreeMap<String, String> = BTreeMap::new();
     let mut kept = BTreeMap::new();
     let mut seen = BTreeSet::new();
-    for mount in mounts.iter().filter(|mount| is_within(&mount.source, root)) {
+    for mount in mounts.iter().filter(|mount| is_within(&mount.source, ARCHIVE_ROOT)) {
         let path = &mount.source;
         let (shown, name) = name_folder(root, path);
         let is_volume = is_deployed_volume(project, &name);
@@ -70,7 +70,7 @@ pub(super) fn place_archive_data(project: &ComposeProject<'_>, services: &mut [C
         if let Some(folder) = kept.get(&mount.source) {
             mount.source.clone_from(folder);
         }
-        mount.is_relative = is_within(&mount.source, root);
+        mount.is_relative = is_within(&mount.source, ARCHIVE_ROOT);
     }
     replace_by_volumes(services, &volumes);
     context.missing_folders.borrow_mut().clear();
@@ -94,7 +94,7 @@ fn find_deployed_source(
     services: &[ComposeService],
     path: &str,
 ) -> Option<String> {
-    let below = path.strip_prefix(ARCHIVE_ROOT)?;
+    let below = project.context.find_archive_ending(path)?;
     let is_candidate = |old: &&Mount| old.source.starts_with('/') && old.source.ends_with(below);
     for service in services {
         let deployed = project.find_deployed(&service.name).map(list_mounts).unwrap_or_default();
@@ -108,7 +108,7 @@ fn find_deployed_source(
     let is_claimed = |old: &Mount| {
         let mut others = services.iter().flat_map(|service| &service.host_mounts);
         others.any(|other| {
-            let ending = other.source.strip_prefix(ARCHIVE_ROOT).unwrap_or(&other.source);
+            let ending = project.context.find_archive_ending(&other.source).unwrap_or(&other.source);
             other.source == old.source || (ending.len() > below.len() && old.source.ends_with(ending))
         })
     };

@@ -11,7 +11,6 @@ use super::project::ComposeProject;
 use super::service::ComposeService;
 use super::shipping::is_read_folder;
 use super::volumes::VolumeUse;
-use crate::context::SourceKey;
 use crate::input::ARCHIVE_ROOT;
 use crate::names::{is_within, make_name, parent_folder, shorten_name};
 use crate::origins::VolumeSource;
@@ -49,9 +48,7 @@ pub(super) fn replace_by_volumes(services: &mut [ComposeService], names: &BTreeM
 fn adopt_absolute_paths(project: &ComposeProject<'_>, services: &mut [ComposeService]) -> BTreeSet<String> {
     let context = project.context;
     let mut adopted = BTreeSet::new();
-    let Some(root) = context.host.and_then(|_| context.resolve_path(&SourceKey::at_line(1, ""), ".")) else {
-        return adopted;
-    };
+    let Some(root) = context.host.map(|_| context.find_start_folder()) else { return adopted };
     let mounts = services.iter_mut().flat_map(|service| &mut service.host_mounts);
     let mounts = Vec::from_iter(mounts.filter(|mount| !mount.is_relative && mount.source.starts_with('/')));
     let is_deployed = |path: &str| is_deployed_volume(project, &name_absolute_folder(path));
@@ -85,7 +82,7 @@ fn choose_folders(
     let context = project.context;
     let mut names = BTreeMap::new();
     let Some(host) = context.host else { return names };
-    let Some(root) = context.resolve_path(&SourceKey::at_line(1, ""), ".") else { return names };
+    let root = context.find_start_folder();
     let is_asked = project.extension.wants_folders_as_volumes() || context.options.folders_as_volumes;
     let mut seen = BTreeSet::new();
     for mount in services.iter().flat_map(|service| &service.host_mounts) {

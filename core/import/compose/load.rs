@@ -43,15 +43,16 @@ pub(super) fn load_project(context: &ImportContext<'_>, files: &[InputFile]) -> 
         ProjectLoader { context, tags: MergeTags::default(), sources: VariableSources::default() };
     // The main file comes first, so that remarks about the whole project name it.
     let mut documents = loader.parse_file(files.first()?, folder);
-    let outer = VariableScope { values: context.options.variables.clone(), ..VariableScope::default() };
-    let mut scope = loader.read_variables(folder, list_env_files(context, folder), &outer);
-    let chosen = super::settings::choose_files(context, files, folder, &scope.values);
+    let start = context.options.start_folder.as_deref().unwrap_or(folder);
+    let scope = read_start_variables(context, start);
+    let chosen = super::settings::choose_files(context, files, start, &scope.values);
     let main = &chosen.first()?.path;
     let is_main_read = *main == files[0].path;
     if !is_main_read {
         documents.clear();
     }
     let folder = parent_folder(main);
+    let mut scope = add_project_variables(context, folder, scope);
     documents.extend(
         chosen.iter().skip(usize::from(is_main_read)).flat_map(|file| loader.parse_file(file, folder)),
     );
@@ -71,9 +72,26 @@ pub(crate) fn read_project_name(context: &ImportContext<'_>, files: &[InputFile]
     let mut loader =
         ProjectLoader { context, tags: MergeTags::default(), sources: VariableSources::default() };
     let documents = Vec::from_iter(files.iter().flat_map(|file| loader.parse_file(file, folder)));
-    let scope = loader.read_variables(folder, list_env_files(context, folder), &VariableScope::default());
+    let start = context.options.start_folder.as_deref().unwrap_or(folder);
+    let scope = add_project_variables(context, folder, read_start_variables(context, start));
     context.errors.is_empty().then_some(())?;
     loader.choose_name(&documents, folder, &scope.values)
+}
+
+/// The variables that choose the files: the caller's, and those of the folder in which Compose would be started.
+pub(super) fn read_start_variables(context: &ImportContext<'_>, folder: &str) -> VariableScope {
+    let outer = VariableScope { values: context.options.variables.clone(), ..VariableScope::default() };
+    read_variables(context, folder, list_env_files(context, folder), &outer)
+}
+
+/// If `COMPOSE_FILE` leads to another folder, the `.env` of that folder supplies the variables that are still missing.
+fn add_project_variables(context: &ImportContext<'_>, folder: &str, scope: VariableScope) -> VariableScope {
+    let is_elsewhere = context.options.start_folder.as_deref().is_some_and(|start| start != folder);
+    if is_elsewhere && list_env_files(context, folder).is_none() {
+        read_variables(context, folder, None, &scope)
+    } else {
+        scope
+    }
 }
 
 /// The files that replace `.env`, if the caller's options or environment say so.
@@ -88,6 +106,33 @@ fn list_env_files(context: &ImportContext<'_>, folder: &str) -> Option<Vec<Strin
     }
     let is_disabled = find("COMPOSE_DISABLE_ENV_FILE").is_some_and(|text| text.starts_with(['1', 't', 'T']));
     is_disabled.then(Vec::new)
+}
+
+/// Reads the named files, or else the folder's `.env`. The variables in `outer` take precedence.
+fn read_variables(
+    context: &ImportContext<'_>,
+    folder: &str,
+    named: Option<Vec<String>>,
+    outer: &VariableScope,
+) -> VariableScope {
+    let is_required = named.is_some();
+    let default = Vec::from_iter(context.host.map(|_| join_path(folder, ".env")));
+    let mut scope = VariableScope::default();
+    for path in named.unwrap_or(default).into_iter().filter(|path| path != "/dev/null") {
+        let file = context.read_text(&SourceKey::at_line(1, ""), &path, is_required);
+        let parsed = file.and_then(|file| parse_env_file(context, &file, &[&outer.values], &scope.values));
+        for (name, value) in parsed.unwrap_or_default() {
+            scope.files.insert(name.clone(), path.clone());
+            scope.values.insert(name, value);
+        }
+    }
+    // A shell that has read the file passes the same values.
+    scope
+        .files
+        .retain(|name, _| outer.values.get(name).is_none_or(|value| scope.values.get(name) == Some(value)));
+    scope.files.extend(outer.files.clone());
+    scope.values.extend(outer.values.clone());
+    scope
 }
 
 /// Calls `visit` for every value, with the key that it is under.
@@ -155,34 +200,6 @@ impl ProjectLoader<'_> {
             });
         }
         documents
-    }
-
-    /// Reads the named files, or else the folder's `.env`. The variables in `outer` take precedence.
-    fn read_variables(
-        &self,
-        folder: &str,
-        named: Option<Vec<String>>,
-        outer: &VariableScope,
-    ) -> VariableScope {
-        let is_required = named.is_some();
-        let default = Vec::from_iter(self.context.host.map(|_| join_path(folder, ".env")));
-        let mut scope = VariableScope::default();
-        for path in named.unwrap_or(default).into_iter().filter(|path| path != "/dev/null") {
-            let file = self.context.read_text(&SourceKey::at_line(1, ""), &path, is_required);
-            let parsed =
-                file.and_then(|file| parse_env_file(self.context, &file, &[&outer.values], &scope.values));
-            for (name, value) in parsed.unwrap_or_default() {
-                scope.files.insert(name.clone(), path.clone());
-                scope.values.insert(name, value);
-            }
-        }
-        // A shell that has read the file passes the same values.
-        scope.files.retain(|name, _| {
-            outer.values.get(name).is_none_or(|value| scope.values.get(name) == Some(value))
-        });
-        scope.files.extend(outer.files.clone());
-        scope.values.extend(outer.values.clone());
-        scope
     }
 
     fn choose_name(&self, documents: &[DocumentNode], folder: &str, variables: &Variables) -> Option<String> {
@@ -333,7 +350,7 @@ impl ProjectLoader<'_> {
         for path in &paths {
             documents.extend(self.parse_named_file(&at, path, Some(folder))?);
         }
-        let scope = self.read_variables(folder, env_files, outer);
+        let scope = read_variables(context, folder, env_files, outer);
         let mut included = self.merge_documents(documents, &scope, depth + 1)?;
         if let Some(node) = remove_child(&mut included, EXTENSION) {
             let message = "ignored: as in Compose, the top-level extensions of an included file do not apply";

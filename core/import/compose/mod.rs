@@ -6,6 +6,7 @@ mod commands;
 mod environment;
 mod extension;
 mod extension_keys;
+mod file_search;
 mod folder_volumes;
 mod host_options;
 mod host_ties;
@@ -44,6 +45,7 @@ use std::collections::BTreeMap;
 use quorate_model::document::Field;
 
 use self::extension_keys::ProjectExtension;
+pub use self::file_search::{FoundFiles, find_compose_files, find_override_file};
 use self::keys::{ComposeKeys, read_pairs};
 pub(crate) use self::load::read_project_name;
 use self::load::{LoadedProject, MAX_SERVICES, load_project};

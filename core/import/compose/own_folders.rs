@@ -12,7 +12,6 @@ use super::extension_keys::{is_false, list_scalars};
 use super::folder_volumes::name_folder;
 use super::project::ComposeProject;
 use super::service::ComposeService;
-use crate::context::SourceKey;
 use crate::draft::{ServiceDraft, yaml_map};
 use crate::names::is_within;
 
@@ -28,7 +27,7 @@ pub(super) fn choose_own_folders(
     if !context.options.has_releases() || context.options.allows_any_node {
         return Vec::new();
     }
-    let root = context.host.and_then(|_| context.resolve_path(&SourceKey::at_line(1, ""), "."));
+    let root = context.host.map(|_| context.find_start_folder());
     let mut names = BTreeMap::new();
     let targets =
         Vec::from_iter(list_nested_links(project, members).into_values().map(|target| (target, false)));

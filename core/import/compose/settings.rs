@@ -13,6 +13,16 @@ const REFUSED: [(&str, &str); 1] = [(
     "remove it; containers find one another by their services' names, not by project_db_1",
 )];
 
+fn find_setting<'a>(variables: &'a Variables, name: &str) -> Option<&'a str> {
+    variables.get(name).map(String::as_str).filter(|text| !text.is_empty())
+}
+
+/// The paths in `COMPOSE_FILE`, as they are written.
+pub(super) fn list_chosen_files(variables: &Variables) -> Option<Vec<&str>> {
+    let separator = find_setting(variables, "COMPOSE_PATH_SEPARATOR").unwrap_or(":");
+    Some(find_setting(variables, "COMPOSE_FILE")?.split_terminator(separator).collect())
+}
+
 /// Returns the files that Compose would read in place of these.
 pub(super) fn choose_files(
     context: &ImportContext<'_>,
@@ -20,26 +30,40 @@ pub(super) fn choose_files(
     folder: &str,
     variables: &Variables,
 ) -> Vec<InputFile> {
-    let at = SourceKey::at_line(1, "");
-    let find = |name: &str| variables.get(name).map(String::as_str).filter(|text| !text.is_empty());
-    let is_on = |name: &str| find(name).is_some_and(|text| text.starts_with(['1', 't', 'T', 'y', 'Y']));
+    let locate = |name: &str| {
+        let line = context.setting_lines.borrow().get(name).copied();
+        match line.filter(|_| !context.options.variables.contains_key(name)) {
+            Some(line) => SourceKey::at_line(line, name),
+            None => SourceKey::at_line(1, &format!("{name} in the environment")),
+        }
+    };
+    let is_on = |name: &str| {
+        find_setting(variables, name).is_some_and(|text| text.starts_with(['1', 't', 'T', 'y', 'Y']))
+    };
     for (name, remedy) in REFUSED.iter().filter(|(name, _)| is_on(name)) {
-        context.refuse(&at, format!("{name} is not supported"), *remedy);
+        context.refuse(locate(name), "this variable is not supported", *remedy);
     }
     if is_on("COMPOSE_REMOVE_ORPHANS") {
-        context.note(&at, "COMPOSE_REMOVE_ORPHANS deletes nothing here; use --prune");
+        context.note(locate("COMPOSE_REMOVE_ORPHANS"), "this variable deletes nothing here; use --prune");
     }
-    let Some(list) = find("COMPOSE_FILE") else { return files.to_vec() };
-    let mut listed = list.split_terminator(find("COMPOSE_PATH_SEPARATOR").unwrap_or(":"));
+    let Some(listed) = list_chosen_files(variables) else { return files.to_vec() };
+    let at = locate("COMPOSE_FILE");
     if context.options.is_folder {
-        return listed.filter_map(|path| context.read_text(&at, &join_path(folder, path), true)).collect();
+        return listed
+            .iter()
+            .filter_map(|path| context.read_text(&at, &join_path(folder, path), true))
+            .collect();
     }
     // Without one of its files, a different project would be deployed.
     if let Some(unread) =
-        listed.find(|path| files.iter().all(|file| file_name(&file.path) != file_name(path)))
+        listed.iter().find(|path| files.iter().all(|file| file_name(&file.path) != file_name(path)))
     {
-        let remedy = "name the folder or all of its files, or run the command with an empty COMPOSE_FILE";
-        context.refuse(at, format!("COMPOSE_FILE also lists {unread}"), remedy);
+        let remedy = if context.options.is_archive {
+            "name none or all of its files, or remove the variable"
+        } else {
+            "name the folder or all of its files, or run the command with an empty COMPOSE_FILE"
+        };
+        context.refuse(at, format!("it also lists {unread}"), remedy);
     }
     files.to_vec()
 }

@@ -219,7 +219,7 @@ fn is_plainly_configuration(mount: &HostMount, shipment: &Shipment) -> bool {
 
 /// True if a deployed container writes to a path of its host that this path of an archive may stand for.
 fn is_written_on_host(project: &ComposeProject<'_>, mount: &HostMount) -> bool {
-    let below = mount.source.strip_prefix(ARCHIVE_ROOT).unwrap_or(&mount.source);
+    let below = project.context.find_archive_ending(&mount.source).unwrap_or(&mount.source);
     project.list_deployed().any(|spec| match &spec.workload {
         Workload::Container(container) => {
             container.mounts.iter().any(|old| !old.read_only && old.source.ends_with(below))

@@ -213,6 +213,9 @@ pub(super) fn parse_env_file(
         let scopes = [outer, &[&variables, earlier]].concat();
         let (assignment, after) =
             parse_statement(&Interpolation { context, at: &at, scopes: &scopes, is_secret: true }, rest)?;
+        if let Some((name, _)) = assignment.as_ref().filter(|(name, _)| name.starts_with("COMPOSE_")) {
+            context.setting_lines.borrow_mut().insert(name.clone(), line);
+        }
         variables.extend(assignment);
         line += rest[..rest.len() - after.len()].matches('\n').count() as u32;
         rest = after;

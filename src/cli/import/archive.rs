@@ -8,19 +8,23 @@ use std::path::{Path, PathBuf};
 
 use quorate_assets::archive::{ArchiveDamage, SourceTree, StreamKind};
 use quorate_host::standard_streams::open_input;
-use quorate_import::{ARCHIVE_ROOT, HostFile, ImportHost, InputFile};
+use quorate_import::{ARCHIVE_ROOT, HostFile, ImportHost, ImportOptions, InputFile, find_compose_files};
 use quorate_model::text::clean_line;
 use quorate_proto::GetConfigRequest;
 use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
 
-use super::host::{LocalFiles, find_compose_file, list_related_files};
+use super::found_files::{note_found_files, write_file_option};
+use super::host::{LocalFiles, make_absolute};
 use super::scratch::DeployScratch;
+use super::shorten_path;
 use crate::client::{ApiClient, write_call};
 use crate::output_format::print_note;
 use crate::service_files::read_spec_from;
 
 const MAX_NAMED_PATHS: usize = 5;
+/// How deep a refusal looks for Compose files.
+const MAX_SEARCH_DEPTH: usize = 4;
 const PIPE_REMEDY: &str =
     "if it was damaged on its way, use ssh without -t, and cmd or Git Bash instead of PowerShell";
 
@@ -30,10 +34,12 @@ pub(super) enum PipedInput {
 }
 
 impl PipedInput {
-    pub(super) fn read() -> Result<Self, ApiError> {
+    /// `named` are the other paths of the command line.
+    pub(super) fn read(named: &[PathBuf]) -> Result<Self, ApiError> {
         let name = Path::new("-");
         let unreadable =
             |error: io::Error| ApiError::usage(format!("standard input cannot be read: {error}"), "");
+        quorate_cockpit::command_line::check_input(name).map_err(unreadable)?;
         let input = open_input(name).map_err(unreadable)?;
         let mut head = Vec::new();
         (&input).take(StreamKind::HEAD_BYTES as u64).read_to_end(&mut head).map_err(unreadable)?;
@@ -57,7 +63,7 @@ impl PipedInput {
             StreamKind::DamagedArchive => {
                 Err(refuse("it was converted like text, or cut short", PIPE_REMEDY))
             }
-            StreamKind::Archive => match ProjectArchive::unpack(whole) {
+            StreamKind::Archive => match ProjectArchive::unpack(whole, named) {
                 Ok(archive) => Ok(Self::Archive(Box::new(archive))),
                 Err(error) if error.is::<ArchiveDamage>() => Err(refuse(&format!("{error:#}"), PIPE_REMEDY)),
                 Err(error) => Err(refuse(&format!("{error:#}"), "")),
@@ -66,26 +72,41 @@ impl PipedInput {
     }
 }
 
-fn note_on_paths(problem: &str, paths: &[String], remedy: &str) {
-    let named = match paths.len() {
-        0 => return,
-        1..=MAX_NAMED_PATHS => paths.join(", "),
+fn name_paths(paths: &[String]) -> String {
+    clean_line(&match paths.len() {
+        ..=MAX_NAMED_PATHS => paths.join(", "),
         count => format!("{} and {} more", paths[..MAX_NAMED_PATHS].join(", "), count - MAX_NAMED_PATHS),
-    };
-    print_note(&format!("note: {problem}: {}; {remedy}", clean_line(&named)));
+    })
+}
+
+fn note_on_paths(problem: &str, paths: &[String], remedy: &str) {
+    if !paths.is_empty() {
+        print_note(&format!("note: {problem}: {}; {remedy}", name_paths(paths)));
+    }
+}
+
+/// The Compose files that a command reads from an archive.
+#[derive(Default)]
+pub(super) struct ArchiveFiles {
+    /// Empty if the top of the archive has none, and the command line names none.
+    pub(super) files: Vec<InputFile>,
+    pub(super) notes: Vec<String>,
 }
 
 pub(super) struct ProjectArchive {
     pub(super) tree: SourceTree,
-    /// The folder of the Compose file.
     root: PathBuf,
+    /// The files and folders of the archive that the command line names.
+    named: Vec<PathBuf>,
     /// The stored variables. They stand in for `.env` but are not written there, so no build can copy them into an image.
     variables: Option<Vec<u8>>,
+    /// The paths at which the stored variables appear.
+    variable_paths: Vec<String>,
     _scratch: DeployScratch,
 }
 
 impl ProjectArchive {
-    fn unpack(source: impl Read) -> anyhow::Result<Self> {
+    fn unpack(source: impl Read, named: &[PathBuf]) -> anyhow::Result<Self> {
         let scratch = DeployScratch::create()?;
         let mut root = scratch.path.join("files");
         fs::create_dir(&root)?;
@@ -95,6 +116,7 @@ impl ProjectArchive {
         let top = fs::read_dir(&root)?.take(2).collect::<io::Result<Vec<_>>>()?;
         if let [only] = &top[..]
             && only.file_type()?.is_dir()
+            && named.iter().all(|path| !root.join(path).exists() || only.path().join(path).exists())
         {
             root = only.path();
         }
@@ -108,7 +130,14 @@ impl ProjectArchive {
             &tree.list_lfs_pointers(&root),
             "run `git lfs install` and `git lfs pull` before `git archive`",
         );
-        Ok(Self { tree, root, variables: None, _scratch: scratch })
+        Ok(Self {
+            tree,
+            root,
+            named: named.to_vec(),
+            variables: None,
+            variable_paths: Vec::new(),
+            _scratch: scratch,
+        })
     }
 
     /// Returns the unpacked file or folder, or `None` if the archive lacks it. A path that leads outside is an error.
@@ -125,26 +154,110 @@ impl ProjectArchive {
         }
     }
 
-    /// Reads the Compose file, and its override file if it has one.
-    pub(super) fn read_compose_files(&self) -> Result<Vec<InputFile>, ApiError> {
-        if find_compose_file(&self.root).is_none() {
-            return Err(ApiError::usage(
-                "the archive has no compose.yaml or docker-compose.yml at its top",
-                "commit that file, and run `git archive HEAD` in its folder",
-            ));
+    fn is_folder(&self, path: &str) -> bool {
+        matches!(self.locate(path), Ok(Some(real)) if Path::new(&real).is_dir())
+    }
+
+    fn list_named_paths(&self) -> Result<Vec<String>, ApiError> {
+        self.named.iter().map(|path| make_absolute(&Path::new(ARCHIVE_ROOT).join(path))).collect()
+    }
+
+    /// Sets the options that say where Compose would be started.
+    pub(super) fn locate_project(&mut self, options: &mut ImportOptions) -> Result<(), ApiError> {
+        let named = self.list_named_paths()?;
+        let first = named.first().map_or(ARCHIVE_ROOT, String::as_str);
+        let is_folder = self.is_folder(first);
+        let start = if is_folder { first } else { first.rsplit_once('/').map_or("", |(folder, _)| folder) };
+        options.is_folder = is_folder && named.len() <= 1;
+        options.start_folder = Some(start.to_owned());
+        // Without this, `${PWD}/data` would mount the host's `/data`. A file is named as seen from the top.
+        let depth = if is_folder { 0 } else { start.matches('/').count().saturating_sub(1) };
+        options.variables = [("PWD".to_owned(), format!(".{}", "/..".repeat(depth)))].into();
+        self.variable_paths = vec![format!("{start}/.env")];
+        Ok(())
+    }
+
+    pub(super) fn read_compose_files(&mut self, options: &ImportOptions) -> Result<ArchiveFiles, ApiError> {
+        let mut given = self.list_named_paths()?;
+        if given.is_empty() {
+            given.push(ARCHIVE_ROOT.to_owned());
         }
-        let mut files = Vec::new();
-        for found in list_related_files(&self.root) {
-            let name = Path::new(found.file_name().unwrap_or_default());
-            let path = format!("{ARCHIVE_ROOT}/{}", name.display());
-            let opened = self
-                .locate(&path)
-                .and_then(|real| fs::File::open(real.unwrap_or_default()).map_err(|error| error.to_string()));
-            let file = opened
-                .map_err(|why| ApiError::usage(format!("{} cannot be read: {why}", name.display()), ""))?;
-            files.push(InputFile { path, text: read_spec_from(file, name)? });
+        let mut read = ArchiveFiles::default();
+        for path in &given {
+            if !self.is_folder(path) {
+                read.files.push(self.read_compose_file(path)?);
+                continue;
+            }
+            let Some(found) = find_compose_files(path, options, self) else {
+                if self.named.is_empty() {
+                    return Ok(read);
+                }
+                return Err(
+                    self.refuse_missing_file(&format!("Compose file in {}", shorten_path(path)), false)
+                );
+            };
+            read.notes.extend(note_found_files(&found, true));
+            for path in found.list_paths() {
+                read.files.push(self.read_compose_file(&path)?);
+            }
         }
-        Ok(files)
+        // A file in a subfolder may mean the repository's `.env` or its own, and Git has neither.
+        let folder = read.files.first().and_then(|file| file.path.rsplit_once('/')).map(|(folder, _)| folder);
+        for path in [ARCHIVE_ROOT].into_iter().chain(folder).map(|folder| format!("{folder}/.env")) {
+            if self.locate(&path) == Ok(None) && !self.variable_paths.contains(&path) {
+                self.variable_paths.push(path);
+            }
+        }
+        Ok(read)
+    }
+
+    fn read_compose_file(&self, path: &str) -> Result<InputFile, ApiError> {
+        let name = clean_line(&shorten_path(path));
+        let unreadable = |why: String| ApiError::usage(format!("{name} cannot be read: {why}"), "");
+        let Some(real) = self.locate(path).map_err(unreadable)? else {
+            return Err(self.refuse_missing_file(&name, false));
+        };
+        let file = fs::File::open(real).map_err(|error| unreadable(error.to_string()))?;
+        Ok(InputFile { path: path.to_owned(), text: read_spec_from(file, Path::new(&name))? })
+    }
+
+    /// Lists what looks like a Compose file, with the likeliest first.
+    fn list_candidates(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        let mut folders = vec![(self.root.clone(), 0)];
+        while let Some((folder, depth)) = folders.pop() {
+            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+                let name = entry.file_name().to_string_lossy().into_owned();
+                if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                    folders.extend((depth < MAX_SEARCH_DEPTH).then(|| (entry.path(), depth + 1)));
+                } else if name.contains("compose") && (name.ends_with(".yaml") || name.ends_with(".yml")) {
+                    let path = entry.path();
+                    let below = path.strip_prefix(&self.root).unwrap_or(&path).to_string_lossy().into_owned();
+                    found.push((below.starts_with('.'), depth, name.matches('.').count(), below));
+                }
+            }
+        }
+        found.sort();
+        found.into_iter().map(|(.., path)| path).collect()
+    }
+
+    /// The caller of a restricted deploy cannot add an option.
+    pub(super) fn refuse_missing_file(&self, what: &str, is_restricted: bool) -> ApiError {
+        let message = format!("the archive has no {what}");
+        let candidates = self.list_candidates();
+        let Some(likeliest) = candidates.first() else {
+            return ApiError::usage(
+                message,
+                "commit that file, and run `git archive HEAD` at the top of the repository",
+            );
+        };
+        let option = clean_line(&write_file_option(likeliest));
+        let remedy = if is_restricted {
+            format!("an admin has to add an option such as {option} to the key's lines for SSH and sudo")
+        } else {
+            format!("name your Compose file with an option such as {option}")
+        };
+        ApiError::usage(format!("{message}, but it has {}", name_paths(&candidates)), remedy)
     }
 
     pub(super) async fn fetch_variables(
@@ -156,17 +269,29 @@ impl ProjectArchive {
             GetConfigRequest { config: format!("{project}.env"), version: 0, project_variables: true };
         match write_call!(client, ConfigServiceClient::get_config, request) {
             Ok(stored) => self.variables = Some(stored.value.to_vec()),
-            Err(error) if error.code == ErrorCode::NotFound => return Ok(()),
+            Err(error) if error.code == ErrorCode::NotFound => {}
             Err(error) => return Err(error),
-        }
-        if self.root.join(".env").is_file() {
-            print_note(&format!("note: the stored {project}.env is used instead of the .env in the archive"));
         }
         Ok(())
     }
 
+    /// Says whether a committed `.env` applies.
+    pub(super) fn note_committed_variables(&self, options: &ImportOptions) -> Option<String> {
+        let project = options.name.as_ref()?;
+        let path = self.variable_paths.first()?;
+        self.locate(path).ok()?.filter(|real| Path::new(real).is_file())?;
+        let name = shorten_path(path);
+        match self.variables {
+            Some(_) => Some(format!("the stored {project}.env is used instead of the {name} in the archive")),
+            None if options.env_files.is_empty() => Some(format!(
+                "the {name} in the archive supplies the variables; to use others, store them as {project}.env"
+            )),
+            None => None,
+        }
+    }
+
     fn find_variables(&self, path: &str) -> Option<&Vec<u8>> {
-        self.variables.as_ref().filter(|_| path.strip_prefix(ARCHIVE_ROOT) == Some("/.env"))
+        self.variables.as_ref().filter(|_| self.variable_paths.iter().any(|known| known == path))
     }
 }
 

@@ -155,14 +155,23 @@ impl ForeignFiles {
 
     /// Gets what an archive cannot be translated without: its stored variables, and the places of its data.
     pub(crate) async fn complete_archive(&mut self, client: &mut ApiClient) -> Result<(), ApiError> {
-        let (Some(archive), Some(project)) = (&mut self.archive, &self.options.name) else { return Ok(()) };
-        let fetched = fetch_view(client, false).await?;
-        if let Some(key) = &self.key {
-            key.check_deployed(&fetched.view)?;
+        let Some(archive) = &mut self.archive else { return Ok(()) };
+        let of_key = self.key.as_ref().map(|key| &key.project);
+        if let Some(project) = of_key.or(self.options.name.as_ref()) {
+            let fetched = fetch_view(client, false).await?;
+            if let Some(key) = &self.key {
+                key.check_deployed(&fetched.view)?;
+            }
+            check_variables_owner(project, &fetched.view)?;
+            archive.fetch_variables(client, project).await?;
+            self.read_archive_files()?;
+            self.adopt_view(&fetched.view);
         }
-        check_variables_owner(project, &fetched.view)?;
-        archive.fetch_variables(client, project).await?;
-        self.adopt_view(&fetched.view);
+        let Some(archive) = &self.archive else { return Ok(()) };
+        if self.files.is_empty() {
+            return Err(archive.refuse_missing_file("compose.yaml at its top", self.key.is_some()));
+        }
+        self.file_notes.extend(archive.note_committed_variables(&self.options));
         Ok(())
     }
 
@@ -251,6 +260,7 @@ impl ImportedDeploy {
             }
             None => shown.admit(note),
         });
+        notes.extend(files.file_notes.iter().cloned());
         // These may be another project's.
         if files.key.is_none() {
             notes.extend(list_unused_data(&imported, &fetched.view));

@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorate_cockpit::command_line::{HandedInput, ProjectEdit, with_cockpit};
 use quorate_cockpit::project_source::ProjectSource;
 use quorate_import::{
-    BuildChoice, BuildRequest, ForeignFormat, ImportOptions, Imported, InputFile, Remark, find_pinned_node,
-    import_files,
+    BuildChoice, BuildRequest, ForeignFormat, ImportOptions, Imported, InputFile, Remark, find_compose_files,
+    find_pinned_node, import_files,
 };
 use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_model::level::FeatureLevel;
@@ -17,7 +17,7 @@ use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ConfigName, ConfigVersion, PutConfigRequest, WriteOptions};
 use quorate_view::{ClusterView, SOURCE_PREFIX};
 
-use super::host::{find_compose_file, make_absolute};
+use super::host::{LocalFiles, make_absolute};
 use super::source_host::SourceHost;
 use super::{ForeignFiles, GivenFiles, TranslationArgs, print_notes, refusal_error, shorten_path};
 use crate::client::{ApiClient, write_call};
@@ -55,6 +55,7 @@ pub(super) fn recall_options(source: &ProjectSource, others: ImportOptions) -> I
     ImportOptions {
         name: Some(source.project.clone()),
         is_folder: recorded.is_folder,
+        start_folder: recorded.start_folder,
         is_archive: recorded.is_archive,
         builds: if recorded.builds_all { BuildChoice::All } else { BuildChoice::Needed },
         allows_any_node: recorded.allows_any_node,
@@ -91,7 +92,10 @@ impl TranslationArgs {
                 ));
             }
             // Every pasted project would be called `root`, replace the one before, and miss its volumes.
-            if files.is_compose() && !has_name && find_compose_file(folder).is_none() {
+            if files.is_compose()
+                && !has_name
+                && find_compose_files(&shown, &files.options, &LocalFiles).is_none()
+            {
                 return Err(ApiError::usage(
                     format!("the Compose file has no name, and {shown} is not the folder of a project"),
                     "add a line such as name: shop, with the name that it has under Compose, or choose its folder with ctrl-t",

@@ -13,9 +13,6 @@ use quorate_import::{HostFile, ImportHost};
 use quorate_model::job::parse_time_zone;
 use quorate_proto::error::ApiError;
 
-/// In the order in which Compose looks for them.
-const COMPOSE_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-
 pub(super) struct LocalFiles;
 
 impl ImportHost for LocalFiles {
@@ -36,6 +33,10 @@ impl ImportHost for LocalFiles {
 
     fn is_missing(&self, path: &str) -> bool {
         matches!(fs::exists(path), Ok(false))
+    }
+
+    fn is_present(&self, path: &str) -> bool {
+        Path::new(path).exists()
     }
 
     fn is_same_file(&self, one: &str, other: &str) -> bool {
@@ -86,11 +87,8 @@ pub(super) fn make_absolute(path: &Path) -> Result<String, ApiError> {
     Ok(clean.to_string_lossy().into_owned())
 }
 
-/// Returns the files that Compose would read in a folder, a unit with the drop-ins beside it, or else the file itself.
+/// Returns a unit with the drop-ins beside it, or else the file itself.
 pub(super) fn list_related_files(path: &Path) -> Vec<PathBuf> {
-    if let Some(main) = find_compose_file(path) {
-        return [Some(main.clone()), find_override(&main)].into_iter().flatten().collect();
-    }
     let mut files = Vec::new();
     if path.extension().is_some_and(|kind| kind == "service") {
         let entries = fs::read_dir(path.with_extension("service.d")).into_iter().flatten().flatten();
@@ -103,17 +101,6 @@ pub(super) fn list_related_files(path: &Path) -> Vec<PathBuf> {
     }
     files.insert(0, path.to_owned());
     files
-}
-
-pub(super) fn find_compose_file(folder: &Path) -> Option<PathBuf> {
-    COMPOSE_FILES.iter().map(|name| folder.join(name)).find(|file| file.exists())
-}
-
-pub(super) fn find_override(main: &Path) -> Option<PathBuf> {
-    ["override.yml", "override.yaml"]
-        .into_iter()
-        .map(|ending| main.with_extension(ending))
-        .find(|file| file.exists())
 }
 
 /// The zone in which this host's cron reads schedules.

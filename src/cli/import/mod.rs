@@ -12,6 +12,7 @@ pub(crate) mod deploy;
 pub(crate) mod earlier_values;
 mod edits;
 pub(crate) mod existing_data;
+mod found_files;
 mod host;
 pub(crate) mod restriction;
 mod scratch;
@@ -29,13 +30,14 @@ use quorate_host::standard_streams::is_standard_stream;
 use quorate_host::system;
 use quorate_import::{
     ARCHIVE_ROOT, BuildChoice, ForeignFormat, ImportHost, ImportOptions, Imported, ImportedConfig, InputFile,
-    Remark, import_files, name_project,
+    Remark, find_compose_files, import_files, name_project,
 };
 use quorate_model::text::clean_line;
 use quorate_proto::error::ApiError;
 use serde_json::json;
 
-use self::archive::{PipedInput, ProjectArchive};
+use self::archive::{ArchiveFiles, PipedInput, ProjectArchive};
+use self::found_files::{note_found_files, note_unread_override};
 use self::host::{LocalFiles, find_local_node, make_absolute};
 use self::restriction::ProjectKey;
 use self::source_host::SourceHost;
@@ -117,6 +119,8 @@ pub enum GivenFiles {
 pub struct ForeignFiles {
     format: ForeignFormat,
     files: Vec<InputFile>,
+    /// Names the files that were found or passed over. Every deploy repeats these notes.
+    file_notes: Vec<String>,
     options: Box<ImportOptions>,
     archive: Option<Box<ProjectArchive>>,
     key: Option<ProjectKey>,
@@ -126,18 +130,19 @@ pub struct ForeignFiles {
     source: Option<Box<ProjectSource>>,
 }
 
+/// Reads standard input if it is one of the paths.
+fn read_piped_input(paths: &[PathBuf]) -> Result<Option<PipedInput>, ApiError> {
+    let (piped, named): (Vec<_>, Vec<_>) = paths.iter().cloned().partition(|path| is_standard_stream(path));
+    piped.first().map(|_| PipedInput::read(&named)).transpose()
+}
+
 impl TranslationArgs {
-    /// Like [`Self::read_files`], but standard input may also hold an archive.
+    /// Like [`Self::read_files`], but standard input may also hold an archive. The other paths then lie in that.
     pub(crate) fn read_files_or_archive(&self, paths: &[PathBuf]) -> Result<GivenFiles, ApiError> {
-        if !matches!(paths, [only] if is_standard_stream(only)) {
-            return self.read_files(paths);
-        }
-        match PipedInput::read()? {
-            PipedInput::Text(text) => {
-                let file = InputFile { path: make_absolute(Path::new("."))? + "/", text };
-                self.classify_files(vec![file], paths, false)
-            }
-            PipedInput::Archive(archive) => self.open_archive(archive, None).map(GivenFiles::Foreign),
+        match read_piped_input(paths)? {
+            None => self.read_files(paths),
+            Some(PipedInput::Text(text)) => self.read_given_files(paths, Some(text)),
+            Some(PipedInput::Archive(archive)) => self.open_archive(archive, None).map(GivenFiles::Foreign),
         }
     }
 
@@ -147,9 +152,7 @@ impl TranslationArgs {
         paths: &[PathBuf],
         key: ProjectKey,
     ) -> Result<ForeignFiles, ApiError> {
-        if matches!(paths, [only] if is_standard_stream(only))
-            && let PipedInput::Archive(archive) = PipedInput::read()?
-        {
+        if let Some(PipedInput::Archive(archive)) = read_piped_input(paths)? {
             return self.open_archive(archive, Some(key));
         }
         Err(ApiError::usage(
@@ -160,59 +163,61 @@ impl TranslationArgs {
 
     fn open_archive(
         &self,
-        archive: Box<ProjectArchive>,
+        mut archive: Box<ProjectArchive>,
         key: Option<ProjectKey>,
     ) -> Result<ForeignFiles, ApiError> {
-        let files = archive.read_compose_files()?;
         let env_files = self.env_file.iter().map(|path| make_absolute(&Path::new(ARCHIVE_ROOT).join(path)));
         let mut options = Box::new(ImportOptions {
             is_archive: true,
-            is_folder: true,
             builds: BuildChoice::All,
             env_files: env_files.collect::<Result<_, _>>()?,
-            // Without this, `${PWD}/data` would mount the host's `/data`.
-            variables: [("PWD".to_owned(), ".".to_owned())].into(),
             ..self.to_options()?
         });
-        options.name = Some(match (name_project(&files, &options, &*archive), &key) {
-            (Ok(name), Some(key)) if name != key.project => {
-                let reason = format!(
-                    "the archive has the name {name}, and this deploy is restricted to {}",
-                    key.project
-                );
-                return Err(ApiError::denied_because(reason, "use the key of that project"));
-            }
-            // The file needs no name then, and the translation reports any other mistake.
-            (_, Some(key)) => key.project.clone(),
-            (named, None) => named.map_err(|refusals| refusal_error(&refusals))?,
-        });
-        Ok(ForeignFiles {
+        archive.locate_project(&mut options)?;
+        let mut files = ForeignFiles {
             archive: Some(archive),
             key,
-            ..ForeignFiles::new(ForeignFormat::Compose, files, options)
-        })
+            ..ForeignFiles::new(ForeignFormat::Compose, Vec::new(), options)
+        };
+        files.read_archive_files()?;
+        Ok(files)
     }
 
     /// Reads the files, and detects their format.
     pub fn read_files(&self, paths: &[PathBuf]) -> Result<GivenFiles, ApiError> {
+        self.read_given_files(paths, None)
+    }
+
+    /// `piped` is the text of standard input, if that has been read already.
+    fn read_given_files(&self, paths: &[PathBuf], mut piped: Option<String>) -> Result<GivenFiles, ApiError> {
+        let options = self.to_options()?;
         let mut files = Vec::new();
+        let mut notes = Vec::new();
         let mut has_service_folder = false;
         for given in paths {
-            let is_service_folder =
-                !is_standard_stream(given) && given.is_dir() && host::find_compose_file(given).is_none();
-            has_service_folder |= is_service_folder;
-            let related =
-                if is_service_folder { list_service_files(given)? } else { host::list_related_files(given) };
+            if is_standard_stream(given) {
+                let text = piped.take().map_or_else(|| read_spec(given), Ok)?;
+                files.push(InputFile { path: make_absolute(Path::new("."))? + "/", text });
+                continue;
+            }
+            let related = if !given.is_dir() {
+                host::list_related_files(given)
+            } else if let Some(found) = find_compose_files(&make_absolute(given)?, &options, &LocalFiles) {
+                notes.extend(note_found_files(&found, false));
+                found.list_paths().into_iter().map(PathBuf::from).collect()
+            } else {
+                has_service_folder = true;
+                list_service_files(given)?
+            };
             for path in related {
-                let name = if is_standard_stream(&path) {
-                    make_absolute(Path::new("."))? + "/"
-                } else {
-                    make_absolute(&path)?
-                };
-                files.push(InputFile { path: name, text: read_spec(&path)? });
+                files.push(InputFile { path: make_absolute(&path)?, text: read_spec(&path)? });
             }
         }
-        self.classify_files(files, paths, has_service_folder)
+        let mut given = self.classify_files(files, paths, has_service_folder)?;
+        if let GivenFiles::Foreign(foreign) = &mut given {
+            foreign.file_notes = notes;
+        }
+        Ok(given)
     }
 
     fn classify_files(
@@ -235,8 +240,12 @@ impl TranslationArgs {
                 ))
             }
             Some(format) => {
-                let is_folder = matches!(paths, [only] if !is_standard_stream(only) && only.is_dir());
-                let options = Box::new(ImportOptions { is_folder, ..self.to_options()? });
+                let folder = paths.first().filter(|first| !is_standard_stream(first) && first.is_dir());
+                let options = Box::new(ImportOptions {
+                    is_folder: folder.is_some() && paths.len() == 1,
+                    start_folder: folder.map(|folder| make_absolute(folder)).transpose()?,
+                    ..self.to_options()?
+                });
                 Ok(GivenFiles::Foreign(ForeignFiles::new(format, files, options)))
             }
             None if *self != Self::default() => Err(ApiError::usage(
@@ -288,6 +297,7 @@ impl TranslationArgs {
             level: None,
             has_backup_repository: false,
             is_folder: false,
+            start_folder: None,
             is_archive: false,
             builds: BuildChoice::Needed,
             built_images: BTreeMap::new(),
@@ -299,7 +309,41 @@ impl TranslationArgs {
 
 impl ForeignFiles {
     fn new(format: ForeignFormat, files: Vec<InputFile>, options: Box<ImportOptions>) -> Self {
-        Self { format, files, options, archive: None, key: None, edit: None, source: None }
+        Self {
+            format,
+            files,
+            file_notes: Vec::new(),
+            options,
+            archive: None,
+            key: None,
+            edit: None,
+            source: None,
+        }
+    }
+
+    /// Reads the Compose files of an archive, and names the project when it first finds some. The stored variables may
+    /// choose the files but are found by the project's name, so this is called before and after they are fetched.
+    fn read_archive_files(&mut self) -> Result<(), ApiError> {
+        let Some(archive) = &mut self.archive else { return Ok(()) };
+        let is_named = !self.files.is_empty();
+        ArchiveFiles { files: self.files, notes: self.file_notes } =
+            archive.read_compose_files(&self.options)?;
+        if is_named || self.files.is_empty() {
+            return Ok(());
+        }
+        self.options.name = Some(match (name_project(&self.files, &self.options, &**archive), &self.key) {
+            (Ok(name), Some(key)) if name != key.project => {
+                let reason = format!(
+                    "the archive has the name {name}, and this deploy is restricted to {}",
+                    key.project
+                );
+                return Err(ApiError::denied_because(reason, "use the key of that project"));
+            }
+            // The file needs no name then, and the translation reports any other mistake.
+            (_, Some(key)) => key.project.clone(),
+            (named, None) => named.map_err(|refusals| refusal_error(&refusals))?,
+        });
+        Ok(())
     }
 
     pub(crate) fn is_compose(&self) -> bool {
@@ -326,7 +370,8 @@ impl ForeignFiles {
 
     /// Translates the files without a cluster. Also returns the notes.
     pub fn translate_here(mut self, data_dir: Option<&Path>) -> Result<(Imported, Vec<String>), ApiError> {
-        self.translate(find_local_node(data_dir).unwrap_or_else(system::name))
+        let (imported, notes) = self.translate(find_local_node(data_dir).unwrap_or_else(system::name))?;
+        Ok((imported, [notes, self.file_notes].concat()))
     }
 
     /// The services that the files describe; none if they have a mistake.
@@ -352,13 +397,8 @@ impl ForeignFiles {
             self.source = Some(Box::new(source));
         }
         let mut notes = Vec::from_iter(imported.notes.iter().map(describe_remark));
-        if let [only] = &self.files[..]
-            && self.archive.is_none()
-            && self.edit.is_none()
-            && let Some(unread) = host::find_override(Path::new(&only.path))
-        {
-            let unread = shorten_path(&unread.to_string_lossy());
-            notes.push(format!("{unread} is not read; to apply it, name both files or their folder"));
+        if !self.options.is_folder && self.edit.is_none() {
+            notes.extend(note_unread_override(&self.files, files));
         }
         Ok((imported, notes))
     }

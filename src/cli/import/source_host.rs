@@ -87,6 +87,7 @@ impl<'a> SourceHost<'a> {
         }
         source.options = RecordedOptions {
             is_folder: options.is_folder,
+            start_folder: options.start_folder.clone(),
             is_archive: options.is_archive,
             builds_all: options.builds == BuildChoice::All,
             allows_any_node: options.allows_any_node,
