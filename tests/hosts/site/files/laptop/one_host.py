@@ -19,6 +19,8 @@ def count_lines(lines: list[str]) -> None:
 def start(reader: Reader) -> None:
     count_lines(reader.open_page("start").list_lines("Ten lines"))
     follow_guide(reader, "start")
+    installs = type_on(1, "grep quorate.deb /var/log/apt/history.log")
+    assert "docker.io" not in installs, f"the guide would replace the host's Docker: {installs}"
     assert ".env" not in reader.laptop.run("git ls-files"), "the secrets are in the repository"
     reader.check_released(reader.laptop.run("git rev-parse --short=7 HEAD").strip())
     assert "deny (incoming)" in type_on(1, "ufw status verbose"), "the firewall is open"
@@ -40,7 +42,7 @@ def release_with_key(reader: Reader) -> None:
     mounting = reader.files["compose.yaml"].replace("uploads:/uploads", "uploads:/uploads, /srv/letters:/letters:ro")
     # With standby copies, nobody may mount a folder that only one host has.
     mounting = mounting.partition("\nx-quorate:")[0] + "\n"
-    reader.check_refused(line, {"compose.yaml": mounting}, "spec.mounts of shop-web")
+    reader.check_refused(line, {"compose.yaml": mounting}, "mounted paths and external volumes of shop-web")
     # An admin's plan accepts the same commit, so the key was the reason.
     reader.laptop.run("git archive HEAD | ssh n1 sudo quorate plan -")
 
