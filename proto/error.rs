@@ -1,9 +1,10 @@
-//! The error type of the API and the CLI: a fixed code, a message and a remedy. It is sent as a gRPC status with three
+//! The error type of the API and the CLI: a fixed code, a message and a remedy. It is sent as a gRPC status with
 //! headers, so that a script can distinguish `no_quorum` from `rejected` without parsing the message.
 
 use std::fmt;
 
 use quorate_model::ids::NameError;
+use quorate_model::spec::RefusedKey;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tonic::{Code, Status};
@@ -13,6 +14,9 @@ use crate::Failure;
 const CODE_HEADER: &str = "quorate-code";
 const REMEDY_HEADER: &str = "quorate-remedy-bin";
 const REVISION_HEADER: &str = "quorate-revision";
+const KEY_HEADER: &str = "quorate-key-bin";
+/// A status whose headers are too long would not arrive at all.
+const MAX_KEY_BYTES: usize = 2_048;
 
 /// Ends the message of a change that failed for lack of a quorum.
 const NOTHING_CHANGED: &str = "; nothing was changed";
@@ -95,6 +99,9 @@ pub struct ApiError {
     pub remedy: String,
     /// The revision at which the request was rejected, if any.
     pub revision: Option<u64>,
+    /// The key of a service file that was refused, if the node says so.
+    #[serde(skip)]
+    pub key: Option<Box<RefusedKey>>,
 }
 
 macro_rules! constructors {
@@ -111,7 +118,13 @@ impl ApiError {
 
     /// Creates an error without a revision.
     pub fn new(code: ErrorCode, message: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { code, message: message.into(), remedy: remedy.into(), revision: None }
+        Self { code, message: message.into(), remedy: remedy.into(), revision: None, key: None }
+    }
+
+    /// Adds the key that was refused.
+    #[must_use]
+    pub fn with_key(self, key: Option<RefusedKey>) -> Self {
+        Self { key: key.map(Box::new), ..self }
     }
 
     /// An error with the code `rejected`, whose message is that word and the reason.
@@ -173,6 +186,10 @@ impl ApiError {
             message: status.message().to_owned(),
             remedy,
             revision: header(REVISION_HEADER).and_then(|text| text.parse().ok()),
+            key: status
+                .metadata()
+                .get_bin(KEY_HEADER)
+                .and_then(|value| serde_json::from_slice(&value.to_bytes().ok()?).ok()),
         }
     }
 }
@@ -189,13 +206,17 @@ impl From<ApiError> for Status {
         if let Some(Ok(revision)) = error.revision.map(|revision| revision.to_string().parse()) {
             metadata.insert(REVISION_HEADER, revision);
         }
+        let key = error.key.and_then(|key| serde_json::to_vec(&key).ok());
+        if let Some(bytes) = key.filter(|bytes| bytes.len() <= MAX_KEY_BYTES) {
+            metadata.insert_bin(KEY_HEADER, tonic::metadata::MetadataValue::from_bytes(&bytes));
+        }
         status
     }
 }
 
 impl From<ApiError> for Failure {
     fn from(error: ApiError) -> Self {
-        let ApiError { code, message, remedy, revision } = error;
+        let ApiError { code, message, remedy, revision, key: _ } = error;
         Self { code: code.name().to_owned(), message, remedy, revision: revision.unwrap_or_default() }
     }
 }
@@ -204,7 +225,7 @@ impl From<Failure> for ApiError {
     fn from(failure: Failure) -> Self {
         let Failure { code, message, remedy, revision } = failure;
         let code = code.parse().unwrap_or(ErrorCode::Failed);
-        Self { code, message, remedy, revision: (revision > 0).then_some(revision) }
+        Self { code, message, remedy, revision: (revision > 0).then_some(revision), key: None }
     }
 }
 
@@ -240,6 +261,7 @@ mod tests {
                 message: "rejected: no fence method".to_owned(),
                 remedy: "configure fencing.methods – or attest".to_owned(),
                 revision: Some(17),
+                key: None,
             };
             assert_eq!(ApiError::from_status(&Status::from(error.clone())), error);
             assert_eq!(ApiError::from(Failure::from(error.clone())), error);

@@ -64,7 +64,7 @@ impl SourceKey {
         Self { place: TextPosition { line, column: 1 }, key: format!("{key:.MAX_SHOWN_CHARS$}") }
     }
 
-    fn describe(self, message: String, remedy: String) -> DocumentError {
+    pub fn describe(self, message: String, remedy: String) -> DocumentError {
         DocumentError { line: self.place.line, column: self.place.column, field: self.key, message, remedy }
     }
 }
@@ -81,12 +81,28 @@ impl From<&SourceKey> for SourceKey {
     }
 }
 
-#[derive(Clone, Default)]
+#[derive(Debug, Clone, Default)]
 struct NumberedFile {
     path: String,
     /// The folder that its relative paths begin in.
     folder: String,
     lines_before: u32,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct NumberedFiles(Vec<NumberedFile>);
+
+impl NumberedFiles {
+    fn find(&self, line: u32) -> NumberedFile {
+        self.0.iter().rfind(|file| file.lines_before < line).cloned().unwrap_or_default()
+    }
+
+    /// Turns a line of the one sequence into a file and its line.
+    pub fn locate(&self, detail: DocumentError, is_about_data: bool) -> Remark {
+        let file = self.find(detail.line);
+        let detail = DocumentError { line: detail.line - file.lines_before, ..detail };
+        Remark { file: file.path, detail, is_about_data }
+    }
 }
 
 /// The notes that have the same message.
@@ -152,7 +168,7 @@ pub(crate) struct ImportContext<'a> {
     pub setting_lines: RefCell<BTreeMap<String, u32>>,
     /// By message, so that the notes of one kind become one line.
     notes: RefCell<BTreeMap<String, FoldedNote>>,
-    files: RefCell<Vec<NumberedFile>>,
+    pub files: RefCell<NumberedFiles>,
     line_count: Cell<u32>,
     expanded_bytes: Cell<usize>,
 }
@@ -188,12 +204,17 @@ impl<'a> ImportContext<'a> {
         // A syntax error may lie just after the last line.
         self.line_count.set(lines_before + text.lines().count() as u32 + 2);
         let numbered = NumberedFile { path: file.path.clone(), folder: folder.to_owned(), lines_before };
-        self.files.borrow_mut().push(numbered);
+        self.files.borrow_mut().0.push(numbered);
         (lines_before + 1, text)
     }
 
+    /// The number of lines in the files so far.
+    pub fn count_lines(&self) -> u32 {
+        self.line_count.get()
+    }
+
     fn find_file(&self, line: u32) -> NumberedFile {
-        self.files.borrow().iter().rfind(|file| file.lines_before < line).cloned().unwrap_or_default()
+        self.files.borrow().find(line)
     }
 
     /// The folder after which the project's own paths are named, so that they keep their names wherever it lies.
@@ -392,19 +413,11 @@ impl<'a> ImportContext<'a> {
     fn name_files(&self, mut details: Vec<(DocumentError, bool)>) -> Vec<Remark> {
         details.sort();
         details.dedup();
-        let name_file = |(detail, is_about_data): (DocumentError, bool)| {
-            let file = self.find_file(detail.line);
-            Remark {
-                file: file.path,
-                detail: DocumentError { line: detail.line - file.lines_before, ..detail },
-                is_about_data,
-            }
-        };
         // A file may have been read twice, as `.env` and as an `env_file`.
         let mut seen = BTreeSet::new();
         details
             .into_iter()
-            .map(name_file)
+            .map(|(detail, is_about_data)| self.files.borrow().locate(detail, is_about_data))
             .filter(|it| seen.insert((it.file.clone(), it.detail.clone())))
             .collect()
     }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::spec::{ServiceSpec, Workload};
 
 use crate::compose::is_system_path;
+use crate::context::{Remark, SourceKey};
 use crate::{ComposeOrigins, Imported, VolumeSource};
 
 /// The only node that an imported service may run on.
@@ -119,9 +120,16 @@ Some(new) => self.check_node(old, new)?,
             && self.services.iter().any(|spec| has_mounts(spec) && find_pinned_node(spec).is_some())
     }
 
-    /// The missing paths that are named like files. Compose would create folders there, which no program can read as a file.
-    pub fn list_missing_files(&self) -> Vec<&str> {
-        let paths = self.missing_folders.iter().map(String::as_str);
-        paths.filter(|path| is_named_like_file(path)).collect()
+    /// Refuses the missing paths that are named like files. Compose would create folders there, which no program can
+    /// read as a file.
+    pub fn refuse_missing_files(&self) -> Vec<Remark> {
+        let mounts = Vec::from_iter(self.drafts.iter().flat_map(|draft| draft.list_texts("spec.mounts")));
+        let refuse = |path: &String| {
+            let mount = mounts.iter().find(|(text, _)| text.split(':').next() == Some(path));
+            let origin = mount.map_or_else(|| SourceKey::at_line(1, "volumes"), |(_, origin)| origin.clone());
+            let remedy = "create it, or remove the mount; if a folder is meant, create that folder";
+            self.files.locate(origin.describe(format!("{path} does not exist"), remedy.to_owned()), false)
+        };
+        self.missing_folders.iter().filter(|path| is_named_like_file(path)).map(refuse).collect()
     }
 }

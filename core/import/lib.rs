@@ -3,6 +3,7 @@
 //! Clients translate, and nodes do not, because only a client can read `.env` and the other files that an import names.
 
 mod build_request;
+mod cluster_refusals;
 mod compose;
 mod configs;
 mod context;
@@ -28,10 +29,10 @@ pub use self::compose::{
     review_stored_variables,
 };
 pub use self::configs::ImportedConfig;
-use self::context::ImportContext;
+use self::context::{ImportContext, NumberedFiles};
 pub use self::context::{MIN_HIDDEN_CHARS, Remark};
 pub use self::deployed::find_pinned_node;
-use self::draft::{ServiceDraft, write_drafts};
+use self::draft::{ServiceDraft, WrittenDrafts, write_drafts};
 pub use self::format::ForeignFormat;
 pub use self::input::{ARCHIVE_ROOT, DeployRestriction, HostFile, ImportHost, ImportOptions, InputFile};
 pub use self::origins::{ComposeOrigins, VolumeSource};
@@ -58,15 +59,21 @@ pub struct Imported {
     /// The variables from files whose values are part of the services, such as the tag of an image.
     pub shown_variables: BTreeSet<String>,
     has_chosen_nodes: bool,
+    format: ForeignFormat,
     drafts: Vec<ServiceDraft>,
+    files: NumberedFiles,
 }
 
 impl Imported {
     /// The service file without these configurations. A plan needs it, because it cannot refer to what is not stored.
     pub fn text_without(&self, configs: &[String]) -> String {
+        self.write_without(configs).text
+    }
+
+    fn write_without(&self, configs: &[String]) -> WrittenDrafts {
         let mut drafts = self.drafts.clone();
         drafts.iter_mut().for_each(|draft| draft.remove_configs(configs));
-        write_drafts(&drafts).text
+        write_drafts(&drafts)
     }
 }
 
@@ -106,7 +113,10 @@ pub fn import_files(
         match parse_services(&written.text, &SpecDefaults::default()) {
             Ok(parsed) => services.extend(parsed),
             Err(errors) => {
-                for error in errors.0 {
+                for mut error in errors.0 {
+                    if format == ForeignFormat::Compose {
+                        compose::terms::reword_error(&mut error);
+                    }
                     context.refuse(written.find_origin(error.line), error.message, error.remedy);
                 }
             }
@@ -115,6 +125,7 @@ pub fn import_files(
     if let Some(rules) = options.restriction.as_ref().filter(|_| context.errors.is_empty()) {
         restriction::check_restriction(&context, rules, &services, &drafts);
     }
+    let files = context.files.borrow().clone();
     Ok(Imported {
         text: write_drafts(&drafts).text,
         services,
@@ -126,7 +137,9 @@ pub fn import_files(
         skipped_builds: context.skipped_builds.take(),
         shown_variables: context.shown_variables.take(),
         has_chosen_nodes: options.node.is_some() || options.allows_any_node,
+        files,
         notes: context.finish()?,
+        format,
         drafts,
     })
 }

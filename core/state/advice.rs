@@ -8,6 +8,7 @@ use std::ops::Deref;
 
 use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId, Token, Version};
+use quorate_model::spec::RefusedKey;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{JobAction, RolloutAction};
@@ -127,11 +128,14 @@ pub struct Advice {
     sentence: String,
     #[serde(skip)]
     acts: Vec<Act>,
+    /// For the remedy of a refusal: the key that has to change. See [`crate::Rejection::about`].
+    #[serde(skip)]
+    pub(crate) key: Option<Box<RefusedKey>>,
 }
 
 impl Advice {
     pub fn new(sentence: impl fmt::Display, acts: Vec<Act>) -> Self {
-        Self { sentence: sentence.to_string(), acts }
+        Self { sentence: sentence.to_string(), acts, key: None }
     }
 
     /// What to do about a node that a recovery has left behind. Old voters that hear only one another form a second
@@ -160,7 +164,7 @@ impl PartialEq for Advice {
 
 impl From<String> for Advice {
     fn from(sentence: String) -> Self {
-        Self { sentence, acts: Vec::new() }
+        Self { sentence, acts: Vec::new(), key: None }
     }
 }
 

@@ -1,7 +1,8 @@
 //! The answer to a command: its result, or why it was refused.
 
-use quorate_model::ids::{OperationId, RaftId, Revision, Token};
+use quorate_model::ids::{OperationId, RaftId, Revision, ServiceName, Token};
 use quorate_model::settings::SettingsError;
+use quorate_model::spec::RefusedKey;
 use serde::{Deserialize, Serialize};
 
 use crate::Advice;
@@ -69,7 +70,7 @@ pub enum Rejection {
         what: String,
         /// How far it may.
         limit: u64,
-        remedy: String,
+        remedy: Advice,
     },
     #[error(transparent)]
     Settings(#[from] SettingsError),
@@ -78,4 +79,36 @@ pub enum Rejection {
         "entry of format {format} is not known to this release; use the one that wrote it, or a later one"
     )]
     Unreadable { format: u32 },
+}
+
+impl Rejection {
+    /// Names the key of a service file that has to change, unless the refusal names one already. The key is not stored,
+    /// so only the process that has refused knows it. That is enough for a plan.
+    #[must_use]
+    pub fn about(self, service: &ServiceName, path: &str) -> Self {
+        let key = match &self {
+            Self::Refused { because, remedy } => RefusedKey::new(service, path, because, &**remedy),
+            Self::Limit { what, limit, remedy } => {
+                RefusedKey::new(service, path, format!("{what} would exceed the limit of {limit}"), &**remedy)
+            }
+            Self::NotFound { .. } | Self::Stale { .. } | Self::Settings(_) | Self::Unreadable { .. } => {
+                return self;
+            }
+        };
+        self.with_key(key)
+    }
+
+    /// Like [`Self::about`], for a refusal whose stored words fit only a service file.
+    #[must_use]
+    pub fn with_key(mut self, key: RefusedKey) -> Self {
+        if let Self::Refused { remedy, .. } | Self::Limit { remedy, .. } = &mut self {
+            remedy.key.get_or_insert_with(|| key.into());
+        }
+        self
+    }
+
+    pub fn find_key(&self) -> Option<&RefusedKey> {
+        let (Self::Refused { remedy, .. } | Self::Limit { remedy, .. }) = self else { return None };
+        remedy.key.as_deref()
+    }
 }

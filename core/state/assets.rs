@@ -46,9 +46,9 @@ impl State {
         service: &ServiceName,
         assets: &ServiceAssets,
     ) -> Result<ServiceAssets, Rejection> {
-        let refuse = |what: String, remedy: String| Rejection::Refused {
-            because: format!("{service} {what}"),
-            remedy: remedy.into(),
+        let refuse = |what: String, remedy: String| {
+            Rejection::Refused { because: format!("{service} {what}"), remedy: remedy.into() }
+                .about(service, "configs")
         };
         let mut pinned = assets.clone();
         if let Some((name, version)) = &mut pinned.artifact {

@@ -38,7 +38,7 @@ impl State {
             return Err(Rejection::Limit {
                 what: format!("bytes of all keys and values, with {KEY_OVERHEAD_BYTES} more for each key,"),
                 limit: quota,
-                remedy: "delete keys, or raise kv.quota_mib".to_owned(),
+                remedy: "delete keys, or raise kv.quota_mib".into(),
             });
         }
         *pending += growth;
@@ -94,7 +94,7 @@ impl SpecMeter {
                 limit: quota,
                 remedy: "delete some, move large values into configurations or artifacts, or raise limits.specs_mib in \
                          the nodes' files"
-                    .to_owned(),
+                    .into(),
             });
         }
         Ok(())

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use quorate_model::ids::ServiceName;
 use quorate_model::job::{Timetable, explain_ignored_zone, format_in_zone};
 use quorate_model::spec::{
-    ClusterFacts, ServiceSpec, SpecDefaults, SpecErrors, notes_on, notes_on_names, notes_on_networks,
-    parse_services,
+    ClusterFacts, RefusedKey, ServiceSpec, SpecDefaults, SpecErrors, notes_on, notes_on_names,
+    notes_on_networks, parse_services,
 };
 use quorate_model::units::WallMs;
 
@@ -93,23 +93,25 @@ impl State {
         is_first.then(|| format!("{}: with volumes it will no longer have /quorate/state; mount each folder that it uses there as a volume", spec.name))
     }
 
-    /// Refuses a job that would never run. Triggers that are unchanged from the deployed job are not checked.
-    pub fn check_job_triggers(&self, specs: &[ServiceSpec], now: WallMs) -> Result<(), String> {
+    /// Refuses a job that would never run, with a message and its key. Triggers that are unchanged from the deployed job are not checked.
+    pub fn check_job_triggers(&self, specs: &[ServiceSpec], now: WallMs) -> Result<(), (String, RefusedKey)> {
         for (name, policy) in specs.iter().filter_map(|spec| Some((&spec.name, spec.job.as_ref()?))) {
+            let refuse = |path, why: String| Err((why.clone(), RefusedKey::new(name, path, why, "")));
             let old = self.job_policy(name);
             let has_new_times =
                 !policy.schedules.is_empty() && old.is_none_or(|old| !old.has_same_times(policy));
             let mut added =
                 policy.schedules.iter().filter(|it| old.is_none_or(|old| !old.schedules.contains(it)));
             if let Some(why) = added.find_map(|text| explain_ignored_zone(text, &policy.time_zone)) {
-                return Err(format!("{name}: schedule: {why}"));
+                return Err((format!("{name}: schedule: {why}"), RefusedKey::new(name, "schedule", why, "")));
             }
             if has_new_times && Timetable::of_job(name, policy).next_after(now).is_none() {
                 let now = format_in_zone(now, &policy.time_zone);
-                return Err(format!(
-                    "{name} would never run: all times of {:?} are past; it is {now}",
-                    policy.schedules.join("; ")
-                ));
+                let times = policy.schedules.join("; ");
+                return refuse(
+                    "schedule",
+                    format!("{name} would never run: all times of {times:?} are past; it is {now}"),
+                );
             }
             let is_job = |job: &ServiceName| {
                 self.jobs.contains_key(job)
@@ -120,9 +122,12 @@ impl State {
                 .as_ref()
                 .filter(|first| !is_job(first) && old.is_none_or(|old| old.after != policy.after))
             {
-                return Err(format!(
-                    "{name} is to run after {first}, and there is no such job; deploy that first, or in the same file"
-                ));
+                return refuse(
+                    "after",
+                    format!(
+                        "{name} is to run after {first}, and there is no such job; deploy that first, or in the same file"
+                    ),
+                );
             }
         }
         Ok(())

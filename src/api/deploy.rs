@@ -10,6 +10,7 @@ use quorate_host::ports::Caller;
 use quorate_model::ids::{ClientId, Revision, ServiceName};
 use quorate_model::job::describe_next_times;
 use quorate_model::level::FeatureLevel;
+use quorate_model::spec::RefusedKey;
 use quorate_model::spec::{ServiceSpec, diff_services};
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{DeployedService, FieldChange, WriteOptions, WriteResponse};
@@ -48,20 +49,20 @@ pub(super) fn read_services(
     let mut defaults = node_api.spec_defaults();
     defaults.replicas.clone_from(&known);
     defaults.knows_auto_sync = state.level >= FeatureLevel::V0_13;
-    let mut specs = state
-        .parse_service_file(text, &defaults)
-        .map_err(|errors| ApiError::usage(errors.to_string(), ""))?;
+    let mut specs = state.parse_service_file(text, &defaults).map_err(|errors| {
+        ApiError::usage(errors.to_string(), "").with_key(errors.0.into_iter().next().map(Into::into))
+    })?;
     state.keep_project_forms(&mut specs, &defaults);
     state.keep_outdated_fronts(&mut specs);
     state
         .check_job_triggers(&specs, quorate_host::system::wall_now())
-        .map_err(|why| ApiError::usage(why, ""))?;
+        .map_err(|(why, key)| ApiError::usage(why, "").with_key(Some(key)))?;
     for spec in &mut specs {
         state
             .check_awaited_restore(spec)
             .and_then(|()| state.check_certificates_stay(spec))
             .and_then(|()| state.check_stays_in_stack(spec))
-            .map_err(|rejection| write::rejection_error(&rejection, state.revision))?;
+            .map_err(|rejection| write::rejection_error(&rejection.about(&spec.name, ""), state.revision))?;
         terms.choose_config_versions(spec);
         spec.assets = state
             .pin_assets(&spec.name, &spec.assets)
@@ -113,12 +114,12 @@ pub(super) async fn check_new_addresses(
     let of_nodes = node_api.spec_defaults().networks.subnets.into_iter().map(|network| network.ip);
     let known: BTreeSet<_> = used.map(|address| address.ip).chain(of_nodes).collect();
     added.retain(|address| !known.contains(&address.ip));
-    match node_api.explain_foreign_holder(added).await {
-        Some(why) => {
-            Err(ApiError::rejected_because(why, "choose a free address, or remove this one there first"))
-        }
-        None => Ok(()),
-    }
+    let mut owners = specs.iter().filter(|spec| spec.addresses.iter().any(|address| added.contains(address)));
+    let only_owner = owners.next().filter(|_| owners.next().is_none());
+    let Some(why) = node_api.explain_foreign_holder(added).await else { return Ok(()) };
+    let remedy = "choose a free address, or remove this one there first";
+    let key = only_owner.map(|spec| RefusedKey::new(&spec.name, "address", &why, remedy));
+    Err(ApiError::rejected_because(why, remedy).with_key(key))
 }
 
 pub(super) async fn deploy_text(

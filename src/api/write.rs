@@ -11,6 +11,7 @@ use quorate_host::cluster_time::cluster_now;
 use quorate_host::lock::lock;
 use quorate_host::ports::Caller;
 use quorate_model::ids::{ClientId, RequestId, Revision};
+use quorate_model::spec::RefusedKey;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{CallResult, RequestId as RequestIdProto, WriteOptions, WriteResponse};
 use quorate_state::command::{Actor, Command, Proposal};
@@ -252,7 +253,12 @@ pub(crate) fn rejection_error(rejection: &Rejection, revision: Revision) -> ApiE
         ),
         Rejection::Settings(_) | Rejection::Unreadable { .. } => ApiError::rejected_because(rejection, ""),
     };
-    ApiError { revision: Some(revision.0), ..error }
+    let key = rejection.find_key().map(|key| RefusedKey {
+        reason: reword_rejection(&key.reason),
+        remedy: reword_rejection(&key.remedy),
+        ..key.clone()
+    });
+    ApiError { revision: Some(revision.0), ..error }.with_key(key)
 }
 
 pub(super) type WriteResult = CallResult<WriteResponse>;

@@ -11,6 +11,7 @@ mod bmc;
 mod brought_files;
 mod catalogue;
 mod cells;
+mod compose_files;
 mod configs;
 pub mod container;
 mod container_drains;

@@ -179,7 +179,7 @@ fn no_value_of_a_secret_is_shown_or_stored_and_a_rollback_revives_none() {
 
     // The key may not change a label, also by a value that it sends itself.
     project.write("one", "other");
-    assert!(project.run(from_ci, 2).contains("spec.labels of marked-part"));
+    assert!(project.run(from_ci, 2).contains("remove labels of marked-part"));
     let drop_labels = "sed -i '/^    labels/d' repo/part/compose.yaml";
     project.run(&format!("{drop_labels}; {from_admin}"), 0);
     project.write("two", "new");
@@ -194,7 +194,7 @@ fn no_value_of_a_secret_is_shown_or_stored_and_a_rollback_revives_none() {
     project.assert_runs("two", "new");
     // The engine's own error quotes an account that the image lacks.
     let said = project.run("echo m4rker-unknown | q config set-var marked WEB_USER --wait", 1);
-    assert!(said.contains("spec.user"), "{said}");
+    assert!(said.contains("remove user of"), "{said}");
     project.run("q rollback marked --wait", 0);
     project.run("q config put marked.env --secret -f stored.env", 0);
     project.run("sed -i 's/^    init: true/    mem_limit: $WEB_MAP/' repo/compose.yaml", 0);

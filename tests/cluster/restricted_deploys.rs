@@ -20,7 +20,7 @@ const DEPLOY: &str = "q deploy - --wait --restrict-to keyed";
 const OUTSIDE: &str = "outside of the archive";
 /// Override files, each with a part of its refusal. `OTHER` is a folder of the test.
 const WAYS_OUT: [(&str, &str); 13] = [
-    ("services: {web: {volumes: ['OTHER:/other']}}", "spec.mounts"),
+    ("services: {web: {volumes: ['OTHER:/other']}}", "services.web.volumes"),
     ("services: {web: {volumes: ['../other:/other']}}", OUTSIDE),
     ("services: {web: {env_file: OTHER/values}}", OUTSIDE),
     ("services: {web: {env_file: ../other/values}}", OUTSIDE),

@@ -42,9 +42,7 @@ pub(super) fn translate_environment<'a>(
     let overridden = own.keys().filter(|name| !secret.contains_key(*name)).cloned().collect();
     let mut files = VariableFiles::new(context, overridden);
     let listed = read_items(keys.take("env_file")).into_iter().filter_map(|item| read_entry(project, &item));
-    // Compose compares the paths as they are written.
-    for entry in replace_in_place(listed.collect(), |entry| format!("{} {}", entry.written_path, entry.path))
-    {
+    for entry in replace_in_place(listed.collect(), |entry| format!("{} {}", entry.spelling, entry.path)) {
         let Some(file) = context.read_text(&entry.origin, &entry.path, entry.is_required) else {
             context.note_about(&entry.origin, "optional files that do not exist are dropped", &entry.path);
             continue;
@@ -78,7 +76,8 @@ pub(super) fn translate_environment<'a>(
 }
 
 struct EnvFileEntry {
-    written_path: String,
+    /// Compose takes two entries for one only if they are spelled alike. Empty for the shortest spelling of the path.
+    spelling: String,
     path: String,
     is_required: bool,
     is_raw: bool,
@@ -93,7 +92,11 @@ fn read_entry<'a>(project: &ComposeProject<'a>, item: &Field<'a>) -> Option<EnvF
         keys.take_word("format").and_then(|(_, field)| field.parse_choice(&[("raw", true)])).is_some();
     let written_path = keys.take_text("path").unwrap_or_default();
     let path = project.context.resolve_path(&origin, &written_path)?;
-    Some(EnvFileEntry { written_path, path, is_required, is_raw, origin })
+    // Compose respells the paths of an included or extended file.
+    let is_shortest =
+        origin.place.line > project.own_lines || !written_path.split('/').any(|part| part == ".");
+    let spelling = if is_shortest && !written_path.starts_with('/') { String::new() } else { written_path };
+    Some(EnvFileEntry { spelling, path, is_required, is_raw, origin })
 }
 
 /// Has to run before `labels` are copied, because those take precedence.
@@ -203,7 +206,7 @@ fn describe_file(
         return context.fail(
             at,
             format!("{path} has more than {MAX_CONFIG_BYTES} bytes"),
-            "mount it under volumes",
+            "mount it under volumes, with :ro",
         );
     }
     Some(describe(&context.add_config(&project.name, &path, &file.bytes, is_secret)))

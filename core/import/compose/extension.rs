@@ -117,7 +117,7 @@ fn choose_holder(
     best.map(|(_, _, at)| at).or_else(|| {
         field.report_error(
             "no service publishes a port that this address would reach",
-            "add ports such as \"80:8080\" to a service, without an address such as 127.0.0.1",
+            "remove this key, or publish on this address the one port that its clients need, as ADDRESS:80:8080",
         )
     })
 }

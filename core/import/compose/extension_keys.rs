@@ -181,7 +181,7 @@ fn read_exposed_ports(context: &ImportContext<'_>, service: &Field<'_>) -> Vec<u
     let numbers = texts.iter().filter_map(|text| text.trim_end_matches("/tcp").parse::<u16>().ok());
     let ports = Vec::from_iter(numbers.filter(|number| *number > 0));
     if ports.len() < texts.len() {
-        context.note(&field, "only this project reaches an exposed range or UDP port; for others, list it in ports, as in \"53/udp\"");
+        context.note(&field, "only this project reaches an exposed range or UDP port; for others, list it in ports, as in \"53/udp\", and write listen: auto under x-quorate to keep it private");
     }
     ports
 }

@@ -21,11 +21,9 @@ pub(super) fn translate_host_options<'a>(
     }
     match keys.take_word("pid") {
         Some((mode, field)) if mode == "host" => draft.set("spec.pid", yaml_text(mode), &field),
-        Some((_, field)) => context.refuse(
-            &field,
-            "a container cannot see the processes of another",
-            "write host, or remove the key",
-        ),
+        Some((_, field)) => {
+            context.refuse(&field, "a container cannot see the processes of another", "remove the key");
+        }
         None => {}
     }
     for item in read_items(keys.take("dns")) {

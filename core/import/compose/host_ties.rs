@@ -42,6 +42,7 @@ impl HostTie {
         }
     }
 
+    /// No remedy may let anybody reach more than before. A port that merely loses its address is open to everyone.
     pub fn remedy(&self) -> &'static str {
         match self {
             Self::Mount(path, None) if path.starts_with('/') => {
@@ -49,9 +50,13 @@ impl HostTie {
             }
             Self::Mount(_, None) => "replace external: true by name: VOLUME",
             Self::Mount(_, Some(_)) => "resolve what the brackets say (for data, see --folders-as-volumes)",
-            Self::ShippablePath(_) => "add copies or an address under x-quorate, which ships the files",
-            Self::Network(_) => "replace the shared network by host under x-quorate",
-            Self::Address(_) => "publish ports without an address",
+            Self::ShippablePath(_) => "add copies under x-quorate, which ships the files",
+            Self::Network(_) => {
+                "replace the shared network by ports under expose (only a public site needs host under x-quorate)"
+            }
+            Self::Address(_) => {
+                "remove that entry of ports, and list the container's port under expose, which keeps it private"
+            }
             Self::Device(_) => "remove the device",
             Self::Gateway => "remove host-gateway",
         }

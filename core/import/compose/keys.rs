@@ -31,7 +31,7 @@ const DROPPED: [(&str, &str); 16] = [
 
 /// Keys that a service would miss, and what to do about them.
 const REFUSED: [(&str, &str); 7] = [
-    ("ipc uts cgroup cgroup_parent userns_mode", "run the program with executor: process, or remove the key"),
+    ("ipc uts cgroup cgroup_parent userns_mode", "remove it; each container has its own namespaces"),
     (
         "runtime gpus devices isolation",
         "only the engine's default runtime is used; pass hardware under the service's devices",

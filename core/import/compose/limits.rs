@@ -28,10 +28,14 @@ pub(super) fn translate_limits<'a>(
             // Zero and -1 mean that there is no limit.
             Some((text, _)) if text == "-1" || read_size(&text).is_some_and(|(number, _)| number <= 0.0) => {}
             Some((_, field)) if path.contains("memory") => {
+                let mib = read_bytes(&field).div_ceil(SizeUnit::Mib.bytes());
                 if path == "spec.memory_limit" {
                     context.note(&field, "the limit includes swap, where Docker would allow as much again");
+                    // Without its unit, the cluster would refuse a limit above a node's memory, which Docker allows.
+                    draft.set(path, yaml_plain(format!("{mib}m")), &field);
+                } else {
+                    draft.set(path, yaml_plain(mib), &field);
                 }
-                draft.set(path, yaml_plain(read_bytes(&field).div_ceil(SizeUnit::Mib.bytes())), &field);
             }
             Some((_, field)) => draft.set(path, field.to_yaml_value(), &field),
             None => {}

@@ -1,5 +1,7 @@
 //! Reads the files of a project into one tree: with variables replaced, and `extends` and `include` resolved.
 
+use std::collections::BTreeSet;
+
 use quorate_model::document::{
     DocumentError, DocumentNode, DocumentValue, ErrorCollector, TextPosition, parse_tagged_documents,
 };
@@ -29,6 +31,8 @@ pub(super) struct LoadedProject {
     pub variables: Variables,
     pub sources: VariableSources,
     pub root: DocumentNode,
+    /// The later lines are in the files that `include` and `extends` name.
+    pub own_lines: u32,
 }
 
 struct ProjectLoader<'a> {
@@ -60,11 +64,18 @@ pub(super) fn load_project(context: &ImportContext<'_>, files: &[InputFile]) -> 
     let name = loader.choose_name(&documents, folder, &scope.values)?;
     scope.values.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
     scope.files.remove("COMPOSE_PROJECT_NAME");
+    let own_lines = context.count_lines();
     let mut root = loader.merge_documents(documents, &scope, 0)?;
     expand_volumes_from(context, &mut root);
     let mut sources = loader.sources;
     sources.finish(context, &root, &scope);
-    context.errors.is_empty().then_some(LoadedProject { name, variables: scope.values, sources, root })
+    context.errors.is_empty().then_some(LoadedProject {
+        name,
+        variables: scope.values,
+        sources,
+        root,
+        own_lines,
+    })
 }
 
 pub(crate) fn read_project_name(context: &ImportContext<'_>, files: &[InputFile]) -> Option<String> {
@@ -175,12 +186,14 @@ impl ProjectLoader<'_> {
     fn parse_file(&mut self, file: &InputFile, folder: &str) -> Vec<DocumentNode> {
         let (first_line, text) = self.context.add_file(file, folder);
         let mut errors = ErrorCollector::default();
-        let (mut documents, mut tagged) = parse_tagged_documents(&text, TAGS, &errors);
+        let (mut documents, mut tagged, mut replacing) = parse_tagged_documents(&text, TAGS, &errors);
         if !errors.is_empty() {
             errors = ErrorCollector::default();
-            (documents, tagged) = parse_tagged_documents(&replace_tabs(&text), TAGS, &errors);
+            (documents, tagged, replacing) = parse_tagged_documents(&replace_tabs(&text), TAGS, &errors);
         }
         let shift = first_line - 1;
+        let misleading =
+            BTreeSet::from_iter(replacing.into_iter().filter(|place| tagged.get(place) == Some(&RESET)));
         for (place, tag) in tagged {
             let places = if tag == RESET { &mut self.tags.resets } else { &mut self.tags.overrides };
             places.insert(TextPosition { line: place.line + shift, ..place });
@@ -193,6 +206,13 @@ impl ProjectLoader<'_> {
             visit_values(document, "", &mut |node, _| {
                 node.place.line += shift;
                 for entry in entries_mut(node) {
+                    if misleading.contains(&entry.place) {
+                        self.context.refuse(
+                            SourceKey::at_line(entry.place.line + shift, &entry.key),
+                            "despite !reset, Compose keeps the value that << brings",
+                            "write !override with an empty value, such as !override []",
+                        );
+                    }
                     // A remark about a value should name the line of its key, not that of its first item.
                     entry.node.place = entry.place;
                     entry.place.line += shift;

@@ -32,6 +32,7 @@ mod settings;
 mod shipping;
 mod stack;
 mod start_order;
+pub(crate) mod terms;
 mod update_config;
 mod updates;
 mod variable_edits;
@@ -65,7 +66,8 @@ const SECTIONS: [&str; 4] = ["volumes", "networks", "secrets", "configs"];
 const MAX_DECLARATIONS: usize = 1_000;
 
 pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]) -> Vec<ServiceDraft> {
-    let Some(LoadedProject { name, variables, sources, root }) = load_project(context, files) else {
+    let Some(LoadedProject { name, variables, sources, root, own_lines }) = load_project(context, files)
+    else {
         return Vec::new();
     };
     let root = Field::root(&root, &context.errors);
@@ -76,6 +78,7 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
         name,
         variables,
         sources,
+        own_lines,
         declared: BTreeMap::new(),
         extension: ProjectExtension::default(),
     };
@@ -90,8 +93,9 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
     context.inactive_services.borrow_mut().extend(inactive.iter().map(|(name, _)| project.qualify(name)));
     project.extension = ProjectExtension::read(context, &root, &written);
     if written.is_empty() {
+        let section = root.entries().into_iter().find(|(key, _)| *key == "services");
         context.refuse(
-            &root,
+            section.as_ref().map_or(&root, |(_, field)| field),
             "the project has no active service",
             "add one under services, or use --profile",
         );

@@ -99,7 +99,16 @@ pub(super) fn translate_mounts<'a>(
         true => read_short_form(project.context, item),
         false => read_long_form(project.context, item),
     });
-    for mount in keep_last(mounts.collect(), |mount| join_path("", &mount.target)) {
+    let mut targets = BTreeSet::new();
+    // In Compose, a later mount replaces an earlier one only if both spell their target alike.
+    for mount in keep_last(mounts.collect(), |mount| mount.target.clone()) {
+        let target = join_path("", &mount.target);
+        if !targets.insert(target.clone()) {
+            let remedy =
+                "remove one; to replace the mount of an earlier file, spell the target as that file does";
+            project.context.refuse(&mount.item, format!("{target} has another mount already"), remedy);
+            continue;
+        }
         match mount.kind {
             MountKind::Bind => translate_bind(project, &mount, service),
             MountKind::Volume => translate_volume(project, mount, service),

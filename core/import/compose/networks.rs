@@ -12,11 +12,13 @@ use crate::context::SourceKey;
 use crate::draft::yaml_plain;
 
 const MAX_NETWORKS: usize = 64;
+const SHARING_REMEDY: &str = "other projects reach a port that you list under expose, and only a public site needs host under x-quorate";
 
 #[derive(Default)]
 pub(super) struct ServiceNetworks {
     /// The value of `network_mode`.
     pub mode: Option<String>,
+    mode_origin: Option<SourceKey>,
     /// The networks by their keys in the file.
     joined: BTreeSet<String>,
     /// Those that exist outside the project, by their names in the engine.
@@ -44,6 +46,7 @@ pub(super) fn read_networks<'a>(
             context.refuse(&field, "the service also has networks", "remove one of the two keys");
         }
         networks.mode = Some(mode);
+        networks.mode_origin = Some((&field).into());
     } else if written.is_empty() {
         networks.join(project, "default", service);
     }
@@ -61,10 +64,8 @@ impl ServiceNetworks {
         self.joined.insert(name.to_owned());
         self.external.extend(keys.take_external_name(name).map(|name| (name, at.into())));
         if let Some((shared, field)) = keys.take_word("name") {
-            let remedy = "to share it on one node, create it with Docker, declare it as external: true, and put all \
-                          services on it; to share a proxy on any node, write host under x-quorate";
             let fact = format!("the network is not called {shared} here, and other projects cannot join it");
-            project.context.note(&field, format!("{fact}; {remedy}"));
+            project.context.note(&field, format!("{fact}; {SHARING_REMEDY}"));
         }
         keys.take_default("driver", "bridge");
         if let Some(field) = keys.take("driver_opts") {
@@ -91,7 +92,9 @@ pub(super) fn connect_services(project: &ComposeProject<'_>, services: &mut [Com
     let has_placed_member =
         services.iter().any(|service| service.replicas.is_some() && service.networks.mode.is_none());
     for ComposeService { name, draft, networks, host_ties, replicas, .. } in services {
-        draft.set_text("spec.network", networks.mode.as_deref().or(external.as_deref()).unwrap_or("group"));
+        let network = networks.mode.as_deref().or(external.as_deref()).unwrap_or("group");
+        let origin = networks.mode_origin.clone().unwrap_or_else(|| draft.origin());
+        draft.set("spec.network", yaml_text(network), origin);
         if networks.mode.is_some() {
             // A container with aliases gets neither HOST nor PORT anyway.
             draft.set("spec.no_host_variables", yaml_plain(true), draft.origin());
@@ -113,8 +116,8 @@ pub(super) fn connect_services(project: &ComposeProject<'_>, services: &mut [Com
                 host_ties.push((HostTie::Network(network.clone()), at.clone()));
             } else {
                 let fact = "a container has only one network, so a proxy or another project there will not reach this one";
-                let remedy = "put all services on it, or publish a port and write host under x-quorate";
-                context.note(at, format!("the external network {network} is dropped: {fact}; {remedy}"));
+                context
+                    .note(at, format!("the external network {network} is dropped: {fact}; {SHARING_REMEDY}"));
             }
         }
         let linked = links.iter().filter(|link| link.service == *name);

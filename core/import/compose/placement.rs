@@ -156,7 +156,7 @@ fn check_replicas(project: &ComposeProject<'_>, service: &ComposeService) {
         project.context.refuse(
             port.origin,
             format!("{replicas} replicas cannot share this port: the project's network does not span nodes, so they run on one"),
-            "write only the container's port, and route to it with host under x-quorate; or use one replica",
+            "use one replica, or list the container's port under expose instead; a public site also needs host under x-quorate",
         );
     }
 }

@@ -87,9 +87,10 @@ fn expand_port(
 fn read_range(item: &Field<'_>, text: &str) -> Option<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match first.parse::<u16>().ok().zip(last.parse().ok()).map(|(first, last)| first..=last) {
-        Some(range) if range.len() > MAX_RANGE => {
-            item.report_error(format!("the range has more than {MAX_RANGE} ports"), "use network_mode: host")
-        }
+        Some(range) if range.len() > MAX_RANGE => item.report_error(
+            format!("the range has more than {MAX_RANGE} ports"),
+            "publish only the ports that clients need",
+        ),
         Some(range) if !range.is_empty() => Some(range),
         _ => item.report_error(format!("{text:?} is not a port"), "write HOST:CONTAINER, such as 8080:80"),
     }

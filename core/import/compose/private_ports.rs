@@ -4,7 +4,7 @@
 use quorate_model::document::yaml_text;
 use quorate_model::level::FeatureLevel;
 use quorate_model::routes::HOST_LABEL;
-use quorate_model::spec::{ServiceSpec, Transport};
+use quorate_model::spec::{Listen, ServiceSpec, Transport};
 
 use super::extension_keys::list_scalars;
 use super::project::ComposeProject;
@@ -14,6 +14,16 @@ use super::service::ComposeService;
 fn listens_on_all(project: &ComposeProject<'_>, service: &str) -> bool {
     let field = project.extension.find_own(service, "listen").or(project.extension.top.get("listen"));
     field.is_some_and(|field| list_scalars(&field.to_yaml_value()).iter().any(|value| value == "all"))
+}
+
+/// True if the cluster would open a new automatic port to everyone, because a service without `listen` keeps its value.
+fn inherits_open_ports(project: &ComposeProject<'_>, service: &str) -> bool {
+    let field = project.extension.find_own(service, "listen").or(project.extension.top.get("listen"));
+    field.is_none()
+        && project.find_deployed(service).is_some_and(|spec| match spec.listen {
+            Some(listen) => listen == Listen::All,
+            None => spec.workload.host_ports().iter().any(|port| Listen::Auto.closes(port, &[])),
+        })
 }
 
 fn uses_host_port(spec: &ServiceSpec, number: u16) -> bool {
@@ -37,7 +47,7 @@ pub(super) fn note_taken_ports(project: &ComposeProject<'_>, service: &ComposeSe
         if is_taken_by_front(project, &port) {
             project.context.note(
                 port.origin,
-                "the front has this port on every node; choose another, or add host under x-quorate",
+                "the front has this port on every node; choose another, or for a public site add host under x-quorate",
             );
         }
     }
@@ -92,7 +102,7 @@ fn judge_routed_port(
     } else if options.level.is_none() {
         Private("a front would serve this one; only a deploy to a cluster without a front publishes it")
     } else if !deployed.is_empty() && deployed.iter().all(|old| old.host == 0) {
-        Private("the service is deployed with one; to publish the port, add listen: all under x-quorate")
+        Private("the service is deployed with one")
     } else {
         PublishedWithoutFront
     }
@@ -142,6 +152,12 @@ pub(super) fn write_exposed_ports(project: &ComposeProject<'_>, service: &mut Co
                 .note(origin, "expose gives no port, because listen: all would open it to everyone");
         } else if project.context.options.level.is_some_and(|level| level < FeatureLevel::V0_12) {
             project.context.note(origin, "expose gives no port until the cluster's upgrade is finished");
+        } else if inherits_open_ports(project, &service.name)
+            && !deployed.iter().flatten().any(|port| port.container == *number && port.address.is_none())
+        {
+            let message = "expose gives no port, because the service is deployed with automatic ports open to everyone; \
+                           to close them, write listen: auto under x-quorate";
+            project.context.note(origin, message);
         } else if deployed.as_ref().is_some_and(|ports| ports.iter().all(|port| port.container != *number)) {
             let message = format!(
                 "expose adds no port to a deployed service; to reach it from other projects, add \"{number}\" to ports"

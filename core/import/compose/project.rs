@@ -18,6 +18,8 @@ pub(super) struct ComposeProject<'a> {
     pub name: String,
     pub variables: Variables,
     pub sources: VariableSources,
+    /// The later lines are in the files that `include` and `extends` name.
+    pub own_lines: u32,
     /// By section and name. The flag is set once a service uses the declaration.
     pub declared: BTreeMap<(&'static str, String), (Field<'a>, Cell<bool>)>,
     pub extension: ProjectExtension<'a>,

@@ -79,6 +79,17 @@ pub(super) fn build_stack(
     }
     write_own_folders(&folders, &mut draft);
     write_data_keys(project, &members, &mut draft);
+    for member in members.iter().filter(|member| !member.is_job) {
+        let field = project
+            .extension
+            .find_own(&member.name, "on_isolation")
+            .or(project.extension.top.get("on_isolation"));
+        if let Some(field) = field.filter(|field| list_scalars(&field.to_yaml_value()) == ["keep"]) {
+            let message =
+                "a project with volumes must never run twice, so it cannot keep running without a lease";
+            project.context.refuse(field, message, "write a time such as 1m, or remove the key");
+        }
+    }
     // No service outlasts the owner on a node that is cut off. Without a value, it follows the most patient one.
     if let Some(field) = project.extension.top.get("on_isolation")
         && project.extension.list_values("on_isolation").len() == 1

@@ -77,7 +77,7 @@ fn find_overlap_obstacle(
     } else if list_published_ports(draft).iter().any(|port| port.host.is_some()) {
         Some((
             "two cannot share a fixed port of the host",
-            "write only the container's port, and route to it with host under x-quorate",
+            "list the container's port under expose instead; a public site also needs host under x-quorate",
         ))
     } else if draft.has("address") {
         Some((

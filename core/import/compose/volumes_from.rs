@@ -3,9 +3,11 @@
 use quorate_model::document::{DocumentNode, DocumentValue};
 
 use super::merge::{
-    entries_mut, find_child, find_child_mut, list_items, make_entry, remove_child, scalar_text, text_value,
+    entries_mut, find_child, find_child_mut, keep_last, list_items, make_entry, remove_child, scalar_text,
+    text_value,
 };
 use crate::context::{ImportContext, SourceKey};
+use crate::names::join_path;
 
 const MAX_CHAIN: usize = 16;
 /// What a repeated mount counts towards the limit for repeated values.
@@ -18,6 +20,7 @@ pub(super) fn expand_volumes_from(context: &ImportContext<'_>, root: &mut Docume
     for service in entries_mut(services) {
         let Some(place) = find_child(&service.node, "volumes_from").map(|node| node.place) else { continue };
         let mounts = list_mounts(context, &written, &service.node, 0).unwrap_or_default();
+        let mounts = keep_last(mounts, find_target);
         let sources = remove_child(&mut service.node, "volumes_from");
         remove_child(&mut service.node, "volumes");
         let mut awaited = match remove_child(&mut service.node, "depends_on").map(|node| node.value) {
@@ -34,6 +37,11 @@ pub(super) fn expand_volumes_from(context: &ImportContext<'_>, root: &mut Docume
             entries.push(make_entry("depends_on", place, DocumentValue::Map(awaited)));
         }
     }
+}
+
+fn find_target(mount: &DocumentNode) -> String {
+    let of_short_form = scalar_text(mount).map(|text| text.split(':').nth(1).unwrap_or(text));
+    join_path("", of_short_form.or_else(|| scalar_text(find_child(mount, "target")?)).unwrap_or_default())
 }
 
 /// Splits `SERVICE[:ro or :rw]`.

@@ -12,6 +12,7 @@ use quorate_model::spec::{ServiceSpec, Workload};
 use self::host_access::{find_host_access, is_same_program};
 use self::scope::ProjectScope;
 use crate::build_request::{BuildNetwork, BuildRecipe, BuildRequest, Dockerfile};
+use crate::compose::terms::name_key;
 use crate::context::ImportContext;
 use crate::draft::ServiceDraft;
 use crate::input::DeployRestriction;
@@ -32,7 +33,11 @@ pub(crate) fn check_restriction(
             continue;
         };
         for key in keys::list_forbidden_keys(&scope, new, draft) {
-            let message = format!("a restricted deploy may not add, change or remove {key} of {}", new.name);
+            let message = format!(
+                "a restricted deploy may not add, change or remove {} of {}",
+                name_key(key),
+                new.name
+            );
             context.refuse(draft.find_origin(key), message, REMEDY);
         }
         check_names(&scope, new, draft);

@@ -154,7 +154,7 @@ secrets: {key: {file: key.pem}}";
 fn what_cannot_be_translated_is_refused_at_its_line() {
     for (line, words) in [
         ("enviroment: {A: b}", "did you mean environment?"),
-        ("ipc: host", "executor: process"),
+        ("ipc: host", "its own namespaces"),
         ("user: 'a b'", "services.a.user: \"a b\" is not an account"),
         ("deploy: {resources: {reservations: {devices: []}}}", "devices: this key is not supported"),
         ("networks: {default: {ipv4_address: 10.0.0.2}}", "by its name"),

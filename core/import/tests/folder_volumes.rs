@@ -29,10 +29,13 @@ fn a_folder_that_became_a_volume_stays_one() {
 #[test]
 fn a_missing_file_is_not_taken_for_a_folder() {
     let text = "services:\n  web:\n    image: web\n    volumes:\n      - ./web.conf:/etc/web.conf:ro\n      - ./data:/data\n";
-    assert_eq!(import(&[("compose.yaml", text)]).list_missing_files(), ["/srv/shop/web.conf"]);
+    let refusals = import(&[("compose.yaml", text)]).refuse_missing_files();
+    assert!(
+        matches!(&refusals[..], [only] if only.detail.field.contains(".volumes[") && only.detail.message.contains("web.conf"))
+    );
     let complete = [("compose.yaml", text), ("web.conf", "a")];
     let first = import(&complete);
-    assert!(first.list_missing_files().is_empty());
+    assert!(first.refuse_missing_files().is_empty());
     let options = ImportOptions { deployed: first.services, ..default_options() };
     assert!(try_import(&complete, &options).is_ok());
     let refusal = try_import(&complete[..1], &options).map(|imported| imported.text).unwrap_err();

@@ -7,6 +7,7 @@ mod failover;
 mod folder_volumes;
 mod own_folders;
 mod references;
+mod refusals;
 mod releases;
 mod restriction;
 mod unit;

@@ -2,7 +2,7 @@
 //! the expansion of aliases are bounded. Scalars are kept as text. Merge keys (`<<`) are resolved, and an alias may
 //! refer to an anchor in an earlier document of the same text.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, Span, Tag};
 
@@ -120,15 +120,15 @@ pub fn parse_documents(text: &str, errors: &ErrorCollector) -> Vec<DocumentNode>
 }
 
 /// Like [`parse_documents`], but the value of a key may have one of these tags, such as `!reset`. Also returns the tag
-/// of each such key, by the key's position.
+/// of each such key by the key's position, and the positions of those keys that replace one from a merge key.
 pub fn parse_tagged_documents(
     text: &str,
     tags: &'static [&'static str],
     errors: &ErrorCollector,
-) -> (Vec<DocumentNode>, BTreeMap<TextPosition, &'static str>) {
+) -> (Vec<DocumentNode>, BTreeMap<TextPosition, &'static str>, Vec<TextPosition>) {
     if text.len() > MAX_DOCUMENT_BYTES {
         errors.push(too_long_error(text.len()));
-        return (Vec::new(), BTreeMap::new());
+        return (Vec::new(), BTreeMap::new(), Vec::new());
     }
     let mut options = Options::default();
     options.set_emit_comments(false);
@@ -153,7 +153,7 @@ pub fn parse_tagged_documents(
             break;
         }
     }
-    (builder.documents, builder.tagged_keys)
+    (builder.documents, builder.tagged_keys, builder.replacing_keys)
 }
 
 const QUOTE_REMEDY: &str = "YAML reserves * and @ at the start of a value, so put it in quotes";
@@ -194,6 +194,7 @@ struct TreeBuilder<'f> {
     total_size: SubtreeSize,
     allowed_tags: &'static [&'static str],
     tagged_keys: BTreeMap<TextPosition, &'static str>,
+    replacing_keys: Vec<TextPosition>,
     tagged_anchors: BTreeMap<usize, &'static str>,
 }
 
@@ -209,6 +210,7 @@ impl<'f> TreeBuilder<'f> {
             total_size: SubtreeSize::default(),
             allowed_tags,
             tagged_keys: BTreeMap::new(),
+            replacing_keys: Vec::new(),
             tagged_anchors: BTreeMap::new(),
         }
     }
@@ -337,6 +339,10 @@ impl<'f> TreeBuilder<'f> {
         let value = match open.kind {
             PartialCollection::List(items) => DocumentValue::List(items),
             PartialCollection::Map { mut entries, merged, mut seen, .. } => {
+                let tagged = entries.iter().filter(|own| self.tagged_keys.contains_key(&own.place));
+                let names = BTreeSet::from_iter(merged.iter().map(|entry| &entry.key));
+                self.replacing_keys
+                    .extend(tagged.filter(|own| names.contains(&own.key)).map(|own| own.place));
                 // The mapping's own keys override merged ones.
                 let is_new = |entry: &MapEntry| seen.insert(entry.key.clone(), entry.place.line).is_none();
                 entries.extend(merged.into_iter().filter(is_new));

@@ -44,6 +44,7 @@ mod private_ports;
 mod process;
 mod properties;
 mod protection;
+mod refused_key;
 mod relation_rules;
 mod relations;
 mod resources;
@@ -98,6 +99,7 @@ pub use notes::{notes_on, notes_on_names, notes_on_networks, notes_on_unread_syn
 pub use parse::{EXECUTORS, SpecDefaults, parse_service, parse_services};
 pub use placement::{Affinity, Constraint, Placement, Spread};
 pub use primary::PrimaryPolicy;
+pub use refused_key::{RefusedKey, RefusedPlace};
 pub use relation_rules::{RelationError, check_relations};
 pub use relations::{KeeperOrder, Relations};
 pub use resources::Resources;

@@ -50,7 +50,8 @@ impl EntryApplier<'_> {
             return Err(refused(
                 format!("{} needs the secret {name} for its address, and there is none", spec.name),
                 format!("store the provider's token: quorate config put {name} --secret -f FILE"),
-            ));
+            )
+            .about(&spec.name, "address"));
         }
         if let Some(name) = &spec.route.basic_auth
             && self
@@ -62,10 +63,11 @@ impl EntryApplier<'_> {
             return Err(refused(
                 format!("{} needs the secret {name} for basic_auth, and there is no such secret", spec.name),
                 format!("store a line USER:HASH for each user: quorate config put {name} --secret -f FILE"),
-            ));
+            )
+            .about(&spec.name, "route.basic_auth"));
         }
-        self.check_backup_repository(spec)?;
-        self.check_backup_secret(spec)
+        let checked = self.check_backup_repository(spec).and_then(|()| self.check_backup_secret(spec));
+        checked.map_err(|refusal| refusal.about(&spec.name, "state.backup"))
     }
 
     /// Replies with the version number, followed by the reply for each service that was deployed.

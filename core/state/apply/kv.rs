@@ -81,7 +81,7 @@ impl EntryApplier<'_> {
             return Err(refused("a time to live of 0 would never be seen", "use 1ms or more, or none"));
         }
         let limit = |what: &str, limit: u64, remedy: &str| {
-            Err(Rejection::Limit { what: what.to_owned(), limit, remedy: remedy.to_owned() })
+            Err(Rejection::Limit { what: what.to_owned(), limit, remedy: remedy.into() })
         };
         if key.len() > limits::KEY_BYTES {
             return limit("bytes of a key", limits::KEY_BYTES as u64, "use a shorter key");

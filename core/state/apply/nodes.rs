@@ -67,7 +67,7 @@ impl EntryApplier<'_> {
             return Err(Rejection::Limit {
                 what: "nodes".to_owned(),
                 limit: limits::NODES as u64,
-                remedy: "remove nodes that are gone".to_owned(),
+                remedy: "remove nodes that are gone".into(),
             });
         }
         let raft_id = self.take_raft_id();
@@ -554,7 +554,7 @@ fn check_lease_epoch(id: &NodeId, record: &NodeRecord, epoch: LeaseEpoch) -> Res
 fn check_facts(facts: &NodeFacts) -> Result<(), Rejection> {
     let limit = |what: &str, limit: usize| {
         let what = format!("{what} of {}", facts.node);
-        Err(Rejection::Limit { what, limit: limit as u64, remedy: "shorten its configuration".to_owned() })
+        Err(Rejection::Limit { what, limit: limit as u64, remedy: "shorten its configuration".into() })
     };
     if facts.fencing.iter().map(Vec::len).sum::<usize>() > limits::FENCE_METHODS {
         return limit("fencing methods", limits::FENCE_METHODS);

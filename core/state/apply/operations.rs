@@ -23,7 +23,7 @@ impl EntryApplier<'_> {
             return Err(Rejection::Limit {
                 what: "operations under way".to_owned(),
                 limit: limits::OPERATIONS as u64,
-                remedy: "wait for some to end, or cancel them".to_owned(),
+                remedy: "wait for some to end, or cancel them".into(),
             });
         }
         let id = OperationId(self.state.cluster.next_operation.max(1));

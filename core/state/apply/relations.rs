@@ -70,7 +70,8 @@ impl EntryApplier<'_> {
                 return Err(refused(
                     format!("{} {}, but there is no such service", spec.name, relations.describe(other)),
                     format!("correct the name, or deploy {other} first or in the same file"),
-                ));
+                )
+                .about(&spec.name, "after"));
             }
         }
         let mut affected = BTreeSet::new();
@@ -91,7 +92,8 @@ impl EntryApplier<'_> {
                 ));
             }
         }
-        check_relations(&affected, &find).map_err(|error| refused(error.because, error.remedy))?;
+        check_relations(&affected, &find)
+            .map_err(|error| refused(error.because, error.remedy).about(&error.service, ""))?;
         if state.level >= FeatureLevel::V0_11 {
             return Ok(());
         }

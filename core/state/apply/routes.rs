@@ -33,7 +33,7 @@ impl EntryApplier<'_> {
                         format!(
                             "choose another host, or write {TAKEOVER_LABEL}: {loser} beside host to take it over"
                         ),
-                    ));
+                    ).about(&spec.name, "labels.host"));
                 }
                 taken.push((route, loser.clone(), &spec.name));
             }
@@ -80,7 +80,8 @@ impl EntryApplier<'_> {
                     return Err(refused(
                         format!("both {first} and {} have the host {route}", spec.name),
                         "give one of them another host, or a path such as shop.example/api",
-                    ));
+                    )
+                    .about(&spec.name, "labels.host"));
                 }
             }
         }

@@ -8,7 +8,7 @@ use quorate_model::event_kinds::DeployCause;
 use quorate_model::ids::{Revision, ServiceName, SlotId, Token, Version};
 use quorate_model::job::RunOutcome;
 use quorate_model::level::FeatureLevel;
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{RefusedKey, ServiceSpec};
 
 use super::addresses::keep_address_holder;
 use super::{CommandResult, EntryApplier, limits, not_found, refused};
@@ -64,7 +64,7 @@ impl EntryApplier<'_> {
         let spec = &keep_machine_disk(spec, old.as_ref())?;
         let stored = old.as_ref().map(|record| record.exclusive);
         let exclusive = spec.exclusive.or(stored).unwrap_or(spec.replicas <= 1 && !spec.is_on_every_node());
-        self.check_spec(spec, exclusive)?;
+        self.check_spec(spec, exclusive).map_err(|refusal| refusal.about(&spec.name, ""))?;
         match old {
             None => self.deploy_new_service(spec, exclusive),
             Some(old) if old.spec.lacks_disk_folder() && spec.keeps_machine_disk() => {
@@ -469,29 +469,35 @@ impl EntryApplier<'_> {
 
     pub(super) fn check_spec(&self, spec: &ServiceSpec, exclusive: bool) -> Result<(), Rejection> {
         let name = &spec.name;
+        let about = |path: &'static str| move |refusal: Rejection| refusal.about(name, path);
         let exclusive = exclusive || spec.holds_addresses();
-        self.check_addresses(spec)?;
+        self.check_addresses(spec).map_err(about("address"))?;
         if spec.stack.is_some() && spec.replicas != 1 {
             return Err(refused(
                 format!("{name} is a stack, and cannot be scaled"),
                 "scale one of its services",
             ));
         }
-        self.check_job(spec)?;
+        self.check_job(spec).map_err(about("schedule"))?;
         self.check_primary(spec)?;
         self.check_assets(spec)?;
         let max_grace = self.state.cluster.settings.max_grace;
         if spec.stop.grace > max_grace {
-            return Err(refused(
-                format!("stop.grace {} of {name} is above stop.max_grace {max_grace}", spec.stop.grace),
-                "shorten it, or raise stop.max_grace",
-            ));
+            let grace = spec.stop.grace;
+            let because = format!("stop.grace {grace} of {name} is above stop.max_grace {max_grace}");
+            return Err(refused(because, "shorten it, or raise stop.max_grace").with_key(RefusedKey::new(
+                name,
+                "stop.grace",
+                format!("{grace} is above the cluster's limit of {max_grace}"),
+                "shorten it, or raise the cluster's setting stop.max_grace",
+            )));
         }
         if exclusive && spec.keep_on_isolation {
             return Err(refused(
                 format!("{name} is exclusive and cannot keep running without a lease"),
                 "set `on_isolation: by_priority`, or `exclusive: false`",
-            ));
+            )
+            .about(name, "on_isolation"));
         }
         if let Some((why, remedy)) = spec.find_start_first_conflict(exclusive) {
             return Err(refused(
@@ -504,7 +510,8 @@ impl EntryApplier<'_> {
         }
         if spec.replicas > limits::REPLICAS {
             let remedy = "use fewer copies, or several services";
-            return Err(limit_exceeded(&format!("replicas of {name}"), u64::from(limits::REPLICAS), remedy));
+            return Err(limit_exceeded(&format!("replicas of {name}"), u64::from(limits::REPLICAS), remedy)
+                .about(name, "replicas"));
         }
         let others = self.state.slots.len() - slots_of(self.state, name).len();
         let own = if spec.is_on_every_node() { self.state.nodes.len() } else { spec.replicas as usize };
@@ -513,7 +520,8 @@ impl EntryApplier<'_> {
                 "slots of all services",
                 limits::SLOTS as u64,
                 "scale other services down",
-            ));
+            )
+            .about(name, "replicas"));
         }
         if codec::encode(&Stored(spec)).len() > limits::SPEC_BYTES {
             return Err(limit_exceeded(
@@ -560,5 +568,5 @@ fn trim_versions(state: &State, name: &ServiceName, record: &mut ServiceRecord) 
 }
 
 pub(super) fn limit_exceeded(what: &str, limit: u64, remedy: &str) -> Rejection {
-    Rejection::Limit { what: what.to_owned(), limit, remedy: remedy.to_owned() }
+    Rejection::Limit { what: what.to_owned(), limit, remedy: remedy.into() }
 }

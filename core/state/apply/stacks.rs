@@ -34,7 +34,9 @@ impl EntryApplier<'_> {
         }
         self.all_or_nothing(|entry, before| {
             for spec in specs {
-                entry.declare_stack(spec, specs)?;
+                entry
+                    .declare_stack(spec, specs)
+                    .map_err(|refusal| refusal.about(&spec.name, "stack.volumes"))?;
             }
             entry.record_mounts(specs)?;
             entry.claim_routes(specs)?;
@@ -128,13 +130,14 @@ impl EntryApplier<'_> {
         // All are judged before any is recorded, so that their order in the file does not matter.
         for &(spec, owner) in &members {
             let record = self.require_stack(owner)?;
-            self.check_may_join(spec, owner, record)?;
+            self.check_may_join(spec, owner, record).map_err(|refusal| refusal.about(&spec.name, ""))?;
             // A stack that has never had data can lose none, and its first start checks the backup that it gets.
             let slot = owner.first_slot();
             let has_started =
                 self.state.data_home(&slot).is_some() || self.state.former_data.contains_key(&slot);
             if has_started || record.ledger.volumes.values().any(|kept| kept.has_data) {
-                check_mounts(record, owner, spec, self.state.services.get(&spec.name).map(|old| &*old.spec))?;
+                check_mounts(record, owner, spec, self.state.services.get(&spec.name).map(|old| &*old.spec))
+                    .map_err(|refusal| refusal.about(&spec.name, "spec.volumes"))?;
             }
         }
         for (spec, owner) in members {

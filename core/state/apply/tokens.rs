@@ -27,7 +27,7 @@ impl EntryApplier<'_> {
             return Err(Rejection::Limit {
                 what: "tokens".to_owned(),
                 limit: limits::TOKENS as u64,
-                remedy: "revoke those that nobody needs".to_owned(),
+                remedy: "revoke those that nobody needs".into(),
             });
         }
         let record = TokenRecord {

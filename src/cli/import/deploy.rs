@@ -22,7 +22,7 @@ use super::builds::{BuildFlags, ProjectBuilds};
 use super::existing_data::{DataIntake, IntakeMode, has_node_here};
 use super::host::find_local_node;
 use super::shown_notes::ShownNotes;
-use super::{ForeignFiles, print_notes, shorten_path};
+use super::{ForeignFiles, describe_remark, print_notes, refusal_error, shorten_path};
 use crate::client::{ApiClient, write_call};
 use crate::fetch::fetch_view;
 use crate::prune::UnlistedServices;
@@ -93,6 +93,18 @@ fn note_on_pause(project: &str, spec: &ServiceSpec) -> Option<String> {
             if has_fixed_port { " and publish no fixed host port" } else { "" }
         )
     })
+}
+
+/// Puts the user's own key and line into a refusal of the cluster. A node of an earlier release names no key.
+fn locate_refusal(mut error: ApiError, imported: &Imported, omitted_configs: &[String]) -> ApiError {
+    if let Some(mut remark) = error.key.take().and_then(|key| imported.locate_refusal(&key, omitted_configs))
+    {
+        error.remedy = std::mem::take(&mut remark.detail.remedy);
+        error.message = describe_remark(&remark);
+    } else if error.names_line() {
+        error.message = format!("in the output of `quorate import`, {}", error.message);
+    }
+    error
 }
 
 /// Refuses to overwrite a configuration of an unrelated service.
@@ -272,12 +284,9 @@ impl ImportedDeploy {
             ));
         }
         imported.missing_folders.retain(|_| is_here);
-        let missing_files = imported.list_missing_files().join(", ");
+        let missing_files = imported.refuse_missing_files();
         if !missing_files.is_empty() {
-            return Err(ApiError::rejected(
-                format!("the containers mount files that do not exist: {missing_files}"),
-                "create them, or remove the mounts; if a folder is meant, create that folder",
-            ));
+            return Err(ApiError::rejected(refusal_error(&missing_files).message, ""));
         }
         let staying =
             imported.compare_with(fetched.view.list_specs()).map_err(|why| ApiError::rejected(why, ""))?;
@@ -319,13 +328,8 @@ impl ImportedDeploy {
             spec: imported.text_without(&new_configs),
             ..intake.add_to_request(flags)
         };
-        let plan =
-            write_call!(client, ServiceServiceClient::plan_service, request).map_err(|mut error| {
-                if error.names_line() {
-                    error.message = format!("in the output of `quorate import`, {}", error.message);
-                }
-                error
-            })?;
+        let plan = write_call!(client, ServiceServiceClient::plan_service, request)
+            .map_err(|error| locate_refusal(error, &imported, &new_configs))?;
         Ok((Self { imported, plan, new_configs, kept_configs, intake, project, shown }, leftovers))
     }
 
