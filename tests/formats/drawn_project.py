@@ -45,6 +45,7 @@ class DrawnProject:
         self.random = random.Random(seed)
         self.folder = folder
         self.count = 0
+        self.pairs: set[tuple[str, Any]] = set()
         # The services so far. Each depends only on earlier ones.
         self.services: list[str] = []
         # The files that the command line names, its other options, and the variables of its shell.
@@ -89,7 +90,13 @@ class DrawnProject:
         return self.random.choice([words, words, " ".join(words), " ".join(f'"{it} x"' for it in words), None])
 
     def draw_pairs(self, names: list[str]) -> Any:
-        pairs = {name: self.random.choice([self.draw_text(), self.draw_text(), None, 7, ""]) for name in self.draw_some(names, 3)}
+        pairs: Mapping = {}
+        for name in self.draw_some(names, 3):
+            word = self.make_name("own")
+            value = self.random.choice([f"{word}{self.draw_text()}", f"{word}{self.draw_text()}", None, self.count, ""])
+            # Compose drops an entry that repeats an earlier one, even if another value came between. Quorate takes the last.
+            pairs[name] = word if (name, value) in self.pairs else value
+            self.pairs.add((name, value))
         return pairs if self.happens(0.5) else [name if it is None else f"{name}={it}" for name, it in pairs.items()]
 
     def draw_env_file(self, base: Path) -> Any:

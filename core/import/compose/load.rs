@@ -66,6 +66,13 @@ pub(super) fn load_project(context: &ImportContext<'_>, files: &[InputFile]) -> 
     scope.files.remove("COMPOSE_PROJECT_NAME");
     let own_lines = context.count_lines();
     let mut root = loader.merge_documents(documents, &scope, 0)?;
+    for (place, key) in loader.tags.futile_resets.take() {
+        context.refuse(
+            SourceKey { place, key },
+            "despite !reset, Compose keeps an entry that an earlier list or merge has set",
+            "remove the earlier entry, or replace all entries with !override",
+        );
+    }
     expand_volumes_from(context, &mut root);
     let mut sources = loader.sources;
     sources.finish(context, &root, &scope);

@@ -1,11 +1,14 @@
 //! Compose's rules for laying one definition over another, as a later file, `include` and `extends` do.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::document::{DocumentNode, DocumentValue, MapEntry, TextPosition};
 
 /// Keys that may be a mapping or a list.
 const MAPPINGS: [&str; 5] = ["args", "environment", "labels", "sysctls", "networks"];
+/// Those of them whose items are `NAME=value`.
+const PAIRS: [&str; 4] = ["args", "environment", "labels", "sysctls"];
 /// Keys that may be a list or a single text.
 const LISTS: [&str; 4] = ["env_file", "label_file", "dns", "tmpfs"];
 
@@ -14,7 +17,13 @@ const LISTS: [&str; 4] = ["env_file", "label_file", "dns", "tmpfs"];
 pub(super) struct MergeTags {
     pub resets: BTreeSet<TextPosition>,
     pub overrides: BTreeSet<TextPosition>,
+    /// The keys whose `!reset` Compose would not obey, since it cannot remove an item of a list.
+    pub futile_resets: RefCell<Vec<(TextPosition, String)>>,
 }
+
+/// Marks a mapping that Compose holds as a list of `NAME=value`, because it was written so or has been merged. Copies of
+/// a node share its position, so a set of positions would not do. No real column is 0.
+const LIST_COLUMN: u32 = 0;
 
 pub(super) fn entries_mut(node: &mut DocumentNode) -> &mut [MapEntry] {
     match &mut node.value {
@@ -88,6 +97,9 @@ pub(super) fn normalize_service(service: &mut DocumentNode) {
                 let convert = if key == "depends_on" { spell_out_dependency } else { split_item };
                 if let Some(entries) = items.iter().map(convert).collect() {
                     node.value = DocumentValue::Map(keep_last(entries, |entry| entry.key.clone()));
+                    if PAIRS.contains(&key.as_str()) {
+                        node.place.column = LIST_COLUMN;
+                    }
                 }
             }
             _ => {}
@@ -157,7 +169,19 @@ impl MergeTags {
     pub fn merge(&self, path: &[&str], base: &mut DocumentNode, over: DocumentNode) {
         match (&mut base.value, over.value) {
             (DocumentValue::Map(entries), DocumentValue::Map(later)) => {
+                if base.place.column == LIST_COLUMN {
+                    let resets = later.iter().filter(|entry| self.resets.contains(&entry.place));
+                    let futile =
+                        resets.filter(|entry| entries.iter().any(|earlier| earlier.key == entry.key));
+                    self.futile_resets
+                        .borrow_mut()
+                        .extend(futile.map(|entry| (entry.place, entry.key.clone())));
+                }
                 self.merge_entries(path, entries, later);
+                if matches!(path, ["services", _, key] | ["services", _, "build", key] if PAIRS.contains(key))
+                {
+                    base.place.column = LIST_COLUMN;
+                }
             }
             (DocumentValue::List(items), DocumentValue::List(later)) => items.extend(later),
             (_, DocumentValue::Null) => {}

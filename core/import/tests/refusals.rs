@@ -122,6 +122,14 @@ fn a_reset_that_compose_would_not_obey_is_refused() {
     };
     assert_has(&refuse(&write("!reset")), &["line 3: ports: ", "!override"]);
     assert!(!import(&[("compose.yaml", &write("!override"))]).text.contains("80:80"));
+    let reset_entry = |earlier: &str| {
+        let text = format!(
+            "services:\n  a: {{image: a, environment: {earlier}}}\n  b: {{extends: a, environment: {{A: !reset null}}}}"
+        );
+        try_import(&[("compose.yaml", &text)], &default_options())
+    };
+    assert_has(&reset_entry("[A=1]").unwrap_err(), &["line 3: A: "]);
+    assert_eq!(reset_entry("{A: 1}").unwrap().text.matches("A: ").count(), 1);
 }
 
 #[test]
