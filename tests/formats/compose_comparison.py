@@ -18,9 +18,13 @@ SAME_SETS = ["cap_add", "cap_drop", "dns", "group_add", "security_opt", "extra_h
 ASSIGNMENT = re.compile(r"""([^=]+)=(?:'([^']*)'|"((?:\\.|[^"\\])*)")\n""", re.DOTALL)
 
 
-def run(*words: object, text: str = "", folder: Path | None = None, variables: Mapping | None = None) -> subprocess.CompletedProcess[str]:
+def run(
+    *words: object, text: str = "", folder: Path | None = None, variables: Mapping | None = None
+) -> subprocess.CompletedProcess[str]:
     environment = {"HOME": "/home/ann", "PATH": "/usr/bin:/bin"} | (variables or {})
-    return subprocess.run(list(map(str, words)), input=text, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+    return subprocess.run(
+        list(map(str, words)), input=text, cwd=folder, env=environment, capture_output=True, text=True, check=False
+    )
 
 
 def describe_common(keys: Mapping) -> Mapping:

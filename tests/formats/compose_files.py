@@ -38,7 +38,9 @@ def judge(paths: list[Path]) -> tuple[str, str]:
         return "wrong", checked.stderr
     if theirs.returncode != 0:
         return "refused by Compose only", theirs.stderr
-    differences = list_differences(imported, theirs.stdout, lambda name: run(QUORATE, "import", "--print-config", name, *paths).stdout)
+    differences = list_differences(
+        imported, theirs.stdout, lambda name: run(QUORATE, "import", "--print-config", name, *paths).stdout
+    )
     return "wrong" if differences else "equal", "\n".join(differences)
 
 

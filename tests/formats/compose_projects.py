@@ -43,7 +43,9 @@ def judge(seed: int, top: Path) -> tuple[str, str]:
 
     own_words = [QUORATE, "import", *project.options, *project.named]
     own_code, imported, refusal = call(*own_words, "-o", "json")
-    code, printed, complaint = call(COMPOSE, *project.options, *(f"--file={it}" for it in project.named), "config", "--format=json")
+    code, printed, complaint = call(
+        COMPOSE, *project.options, *(f"--file={it}" for it in project.named), "config", "--format=json"
+    )
     called = f"{project.shell} {' '.join(own_words[1:])}"
     if own_code != 0:
         message = json.loads(refusal)["error"]["message"] if own_code == 2 else refusal
@@ -60,7 +62,9 @@ def judge(seed: int, top: Path) -> tuple[str, str]:
 counts: collections.Counter[str] = collections.Counter()
 seeds = range(int(FIRST_SEED), int(FIRST_SEED) + int(COUNT))
 with tempfile.TemporaryDirectory() as scratch, ThreadPoolExecutor(2) as pool:
-    for seed, (verdict, details) in zip(seeds, pool.map(lambda it: judge(it, Path([*KEPT, scratch][0]).resolve()), seeds), strict=True):
+    for seed, (verdict, details) in zip(
+        seeds, pool.map(lambda it: judge(it, Path([*KEPT, scratch][0]).resolve()), seeds), strict=True
+    ):
         counts[verdict] += 1
         if details:
             print(f"{verdict}: seed {seed}: {details}")

@@ -69,7 +69,9 @@ class DrawnProject:
         path.write_text(text)
 
     def write_yaml(self, path: Path, *documents: Mapping) -> None:
-        self.write(path, yaml.dump_all(documents, Dumper=Dumper, sort_keys=False, default_flow_style=self.random.choice([False, None])))
+        self.write(
+            path, yaml.dump_all(documents, Dumper=Dumper, sort_keys=False, default_flow_style=self.random.choice([False, None]))
+        )
 
     def write_variables(self, path: Path, names: list[str], settings: Mapping | None = None) -> None:
         lines = [f"{name}={value}" for name, value in (settings or {}).items()]
@@ -131,11 +133,13 @@ class DrawnProject:
             "tmpfs": lambda: self.random.choice(["/run", ["/tmp"], ["/run", "/var/tmp:size=1m"]]),
             "working_dir": lambda: f"/{self.make_name('work')}",
             "cap_add": lambda: self.draw_some(["CHOWN", "KILL", "SETUID"], 2),
-            "healthcheck": lambda: {"test": self.random.choice([["CMD", "check", self.draw_text()], f"check {self.draw_text()}"])},
+            "healthcheck": lambda: {
+                "test": self.random.choice([["CMD", "check", self.draw_text()], f"check {self.draw_text()}"])
+            },
         }
         names = self.draw_some([*makers, "environment", "volumes", "command"], 5)
         keys = {name: makers[name]() for name in names}
-        for name in keys:
+        for name in list(keys):
             if may_tag and name != "image" and keys[name] is not None and self.happens(0.15):
                 keys[name] = self.random.choice([Tagged("!override", keys[name]), Tagged("!reset", None), Tagged("!reset", [])])
         if may_tag and isinstance(keys.get("environment"), dict) and self.happens(0.2):
@@ -198,7 +202,9 @@ class DrawnProject:
                 service = {MergeKey(): document["x-common"]} | service
             if self.services and self.happens(0.12):
                 other = self.random.choice(self.services)
-                service["depends_on"] = self.random.choice([[other], {other: {"condition": "service_started", "required": False}}])
+                service["depends_on"] = self.random.choice(
+                    [[other], {other: {"condition": "service_started", "required": False}}]
+                )
             services[self.make_name("web")] = service
         self.services += services
         return document | {"services": services, "volumes": {"data": {}, "logs": None}}
@@ -226,7 +232,9 @@ class DrawnProject:
             files += [base / name] * self.happens(0.7)
         other = self.folder / self.random.choice(MAIN_NAMES)
         if not other.exists() and self.happens(0.15):
-            self.write_yaml(other, {"services": {name: {"image": "other"} for name in self.services}, "volumes": document["volumes"]})
+            self.write_yaml(
+                other, {"services": {name: {"image": "other"} for name in self.services}, "volumes": document["volumes"]}
+            )
         paths = [str(file.relative_to(self.folder)) for file in files]
         settings: Mapping = {}
         if way == "named":
