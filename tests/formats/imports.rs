@@ -29,7 +29,7 @@ fn drawn_projects_have_the_services_that_compose_reads_or_are_refused_at_a_key_a
     let mut python = Command::new(part.join("python"));
     python.arg("-B").arg(project_file("tests/formats/compose_projects.py"));
     python.arg(quorate().get_program()).arg(part.join("docker-compose"));
-    python.args([size_from("QUORATE_SEED", 1), size_from("QUORATE_PROJECTS", 100)].map(|it| it.to_string()));
+    python.args([size_from("QUORATE_SEED", 1), size_from("QUORATE_PROJECTS", 150)].map(|it| it.to_string()));
     println!("{}", run_to_success(&mut python));
 }
 

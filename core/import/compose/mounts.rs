@@ -100,8 +100,11 @@ pub(super) fn translate_mounts<'a>(
         false => read_long_form(project.context, item),
     });
     let mut targets = BTreeSet::new();
-    // In Compose, a later mount replaces an earlier one only if both spell their target alike.
-    for mount in keep_last(mounts.collect(), |mount| mount.target.clone()) {
+    // Compose compares the targets as they are written, and again once it has tidied those of the short form.
+    let tidy = |mount: &ComposeMount<'_>| {
+        if mount.item.is_scalar() { join_path("", &mount.target) } else { mount.target.clone() }
+    };
+    for mount in keep_last(keep_last(mounts.collect(), |mount| mount.target.clone()), tidy) {
         let target = join_path("", &mount.target);
         if !targets.insert(target.clone()) {
             let remedy =
