@@ -66,6 +66,7 @@ mod scheduler;
 mod session_expiry;
 mod shutdown;
 mod siblings;
+mod silent_engines;
 mod stack_moves;
 mod standby_duties;
 mod standby_failover;

@@ -16,6 +16,7 @@ use crate::addresses::explain_unfit_network;
 use crate::context::PlanContext;
 use crate::ended_runs::ReportedEnd;
 use crate::host_network::{has_better_network_elsewhere, is_start_excused};
+use crate::silent_engines::stays_for_engine;
 
 /// After a failed health check, the restart gets this long to become healthy, unless the file names a start period.
 const RESTART_PATIENCE: Millis = Millis(10_000);
@@ -85,12 +86,14 @@ pub(super) fn find_fault<'a>(
     if instance.is_some_and(InstanceReport::is_healthy) {
         return None;
     }
-    // A program that runs needs no engine, and a start that is in progress notices an outage by itself.
     let is_on_its_way = instance.is_some_and(|it| {
         matches!(it.phase, InstancePhase::Starting | InstancePhase::Running) && it.health != Health::Unhealthy
     });
-    if !is_on_its_way && let Some(fault) = find_executor_fault(ctx, spec, move_after, &claim.node) {
-        return Some(fault);
+    // A program that runs needs no engine, but a start that has no process yet waits for it.
+    let needs_engine =
+        !is_on_its_way || instance.is_some_and(|it| it.phase == InstancePhase::Starting && it.pid.is_none());
+    if needs_engine && let Some(fault) = find_executor_fault(ctx, spec, move_after, &claim.node) {
+        return (!stays_for_engine(ctx, slot, claim, spec)).then_some(fault);
     }
     let instance = instance?;
     let has_failed =

@@ -1,7 +1,7 @@
 //! Watches each unfinished release, and tells `apply` what it sees: that the images are there, that a service is healthy
 //! or has failed. A service with a rollout is judged by that rollout.
 
-use quorate_model::ids::{GroupName, ServiceName, SlotId};
+use quorate_model::ids::{GroupName, NodeId, ServiceName, SlotId};
 use quorate_state::command::{Command, ReleaseStep};
 use quorate_state::plan_report::{NodeUnfitness, Refusal, WaitCause};
 use quorate_state::{
@@ -159,11 +159,16 @@ fn explain_unplaceable(
             let is_doubtful = matches!(refusal, Refusal::NotAlive(_)) || ctx.check_usable(node).is_err();
             // The earlier version could not start either while the engine of its node does not answer.
             let is_engine_down = matches!(refusal, Refusal::Executor(NodeUnfitness::ExecutorUnavailable(..)))
-                && ctx
-                    .state
-                    .claims_on_node(node)
-                    .any(|(other, _)| candidate.earlier.contains_key(&other.service));
+                && is_earlier_release_on(ctx, candidate, node);
             (is_doubtful || is_making_room || is_engine_down) && !ctx.is_gone(node)
         });
     (!may_fit_later).then(|| format!("{slot}: {}", WaitCause::NoNodeFits { refusals: refusals.clone() }))
+}
+
+/// True if a service of the earlier release runs on this node, or ran there last.
+fn is_earlier_release_on(ctx: &PlanContext<'_>, candidate: &CandidateRelease, node: &NodeId) -> bool {
+    candidate.earlier.keys().flat_map(|name| ctx.slots_of(name)).any(|(_, record)| {
+        let last = record.last_ended.iter().filter(|_| record.claims.is_empty()).map(|ended| &ended.node);
+        record.claims.iter().map(|claim| &claim.node).chain(last).any(|other| other == node)
+    })
 }

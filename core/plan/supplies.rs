@@ -8,6 +8,7 @@ use quorate_state::{Claim, ServiceRecord, State, Supply};
 
 use crate::context::PlanContext;
 use crate::placement::{PlacementRequest, choose_node};
+use crate::silent_engines::explain_engine_wait;
 use crate::supply_reports::find_report;
 
 /// Why a node is not ready for an instance.
@@ -47,7 +48,16 @@ pub(super) fn find_missing_supply(
             }
         }
     }
-    fetching.or(unchecked).map(MissingSupply::Pending)
+    let pending = fetching.or(unchecked)?;
+    let mut engines = supplies.iter().filter_map(|supply| match supply {
+        Supply::Image(image) | Supply::HeldImage(image) => Some(image.engine.executor_kind()),
+        Supply::Prerequisite(engine, _) => Some(engine.executor_kind()),
+        Supply::Mounts(spec) => Some(spec.workload.executor_kind()),
+        Supply::Artifact(..) => None,
+    });
+    Some(MissingSupply::Pending(
+        engines.find_map(|kind| explain_engine_wait(ctx, node, kind)).unwrap_or(pending),
+    ))
 }
 
 /// Returns what the node of an outdated instance lacks for the newest version.
@@ -66,6 +76,13 @@ pub(super) fn find_missing_for_replacement(
             .is_some_and(|instance| instance.phase == InstancePhase::Running);
     if !is_serving {
         return None;
+    }
+    // The successor could not start here now. Outside a release, another node may take it instead.
+    if let Some(reason) = explain_engine_wait(ctx, &claim.node, service.spec.workload.executor_kind())
+        && (ctx.state.find_member_change(&slot.service).is_some()
+            || choose_node(ctx, &PlacementRequest::anywhere(slot, &service.spec)).is_err())
+    {
+        return Some(MissingSupply::Pending(reason));
     }
     let missing =
         find_missing_supply(ctx, &claim.node, &Supply::list_for(slot, &service.spec), service.changed)?;

@@ -14,6 +14,7 @@ use super::{data_placement, evidence};
 use crate::context::PlanContext;
 use crate::holds::{explain_held_data, explain_hold};
 use crate::relations::start_order::explain_step_wait;
+use crate::silent_engines::explain_engine_wait;
 use crate::standby_failover::find_expected_standby;
 
 /// Why a claim ends, in the words of its stop. Without a recorded stop, the sentence gives no reason.
@@ -190,6 +191,12 @@ fn explain_instance(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceR
         ctx.last_contact(&claim.node).and_then(|received| received.report.explain_unavailable(kind));
     if let Some(unavailable) = unavailable.filter(|_| left.is_some()) {
         let reason = WaitReason::CannotRestart(claim.node.clone(), kind, unavailable.clone());
+        return report_slot_waiting(ctx, slot, WaitCause::Other(reason), None);
+    }
+    let is_undecided = ctx.reported_instance(slot, claim).is_none_or(|it| {
+        it.phase.may_run() && (it.phase != InstancePhase::Running || it.health == Health::Starting)
+    });
+    if let Some(reason) = explain_engine_wait(ctx, &claim.node, kind).filter(|_| is_undecided) {
         return report_slot_waiting(ctx, slot, WaitCause::Other(reason), None);
     }
     // Only a restart has a countdown here, and a hold suspends restarts.

@@ -57,6 +57,16 @@ impl TrackedEngine {
         self.lock_status().fact.is_some()
     }
 
+    /// True if the engine has answered this node process at some time.
+    pub(super) fn has_answered(&self) -> bool {
+        !self.lock_status().last_version.is_empty()
+    }
+
+    /// True if the engine has answered before, and does not now.
+    pub(super) fn is_silent(&self) -> bool {
+        self.has_answered() && self.check_usable().is_err()
+    }
+
     /// Returns the last survey if the engine is usable, or else the reason why it is not.
     pub(super) fn check_usable(&self) -> Result<EngineFact, Unavailable> {
         match &self.lock_status().fact {

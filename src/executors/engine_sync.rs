@@ -11,7 +11,8 @@
 //! - A run may be ordered to stop while it starts. A run that starts paused is released only once the guard reports it
 //!   as running.
 //! - The engine may have a run that the guard has closed or never admitted. Each sync removes such runs.
-//! - The engine may stop responding. The sync is then skipped, so its silence never counts as the end of a run.
+//! - The engine may stop responding. The sync is then skipped, so its silence never counts as the end of a run. A start
+//!   waits for the engine's return, or until the guard cancels it.
 //!
 //! The control group that the guard admits is the parent of whatever the engine creates. So the guard can freeze and
 //! kill a run without asking the engine, and a start that comes too late arrives frozen. If an engine cannot use such a
@@ -27,30 +28,28 @@ use std::time::Duration;
 
 use quorate_host::layout::instance_variables;
 use quorate_host::ports::{
-    EngineFact, EngineRun, EngineRunEnd, EngineRunExit, EngineRunStage, ExecutorError, RunEnvironment, RunId,
+    EngineRun, EngineRunEnd, EngineRunExit, EngineRunStage, ExecutorError, RunEnvironment, RunId,
 };
+use quorate_host::system::boot_now;
 use quorate_host::ticks::aligned_interval;
 use quorate_model::effect::{StartInstance, StopInstance};
-use quorate_model::observation::{InstancePhase, InstanceReport, Unavailable};
+use quorate_model::observation::{InstancePhase, InstanceReport};
+use quorate_model::spec::Workload;
 use quorate_model::units::Millis;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::dead_containers::remove_if_dead;
 use crate::engine::TrackedEngine;
+use crate::engine_watch::{EngineWork, REPLY_TIMEOUT, mark_unavailable, outlast_outages, survey_engine};
 use crate::instances::InstancesShared;
 use crate::inventory::InstanceInventory;
 use crate::log_collector::LogCollector;
 
 /// The interval between syncs while nothing changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
-/// Preparing a start fails once the engine has been unavailable for this long, not counting the time to notice.
-const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an engine may take to start a run.
+/// How long an engine that answers may take to start a run.
 const LAUNCH_TIMEOUT: Duration = Duration::from_secs(60);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
-/// The survey timeout for an engine that is not known to be usable. On a busy host, Podman needs several seconds.
-const FIRST_SURVEY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between syncs with an engine that runs none of this node's instances.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long an engine may take to report an image's stop signal.
@@ -98,7 +97,7 @@ pub(super) async fn start_run(
         return Err(ExecutorError::Failed(format!("{}: {why}", start.id)));
     }
     let outcome = tokio::select! {
-        outcome = launch_run(engine, &start, &environment) => outcome,
+        outcome = launch_run(shared, engine, &start, &environment) => outcome,
         why = wait_for_cancellation(shared, &run) => Err(why),
     };
     let outcome = match outcome {
@@ -153,7 +152,7 @@ pub(super) async fn choose_stop_signal(shared: &InstancesShared, stop: StopInsta
     StopInstance { signal, ..stop }
 }
 
-/// Prepares a start. There is no timeout, because pulling an image can take long, but an engine outage fails it.
+/// Prepares a start. There is no timeout, because pulling an image can take long.
 async fn prepare_start(
     shared: &Arc<InstancesShared>,
     engine: &TrackedEngine,
@@ -165,39 +164,33 @@ async fn prepare_start(
         shared.lock_inventory().starts_in_progress.insert(run.clone(), progress);
         shared.notify_change();
     };
-    let prepare = async {
+    let prepare = || async {
         engine.executor.prepare_start(start, &report_progress).await?;
         engine.executor.prepare_storage(start, environment, &report_progress).await
     };
-    tokio::select! {
-        prepared = prepare => prepared,
-        why = wait_for_outage(engine) => Err(format!("{} could not prepare it: {}; {}", engine.kind(), why.why, why.remedy)),
-    }
-}
-
-/// Waits until the engine has been unavailable for `UNAVAILABLE_TIMEOUT`.
-async fn wait_for_outage(engine: &TrackedEngine) -> Unavailable {
-    let mut since = None;
-    loop {
-        sleep(POLL_INTERVAL).await;
-        match engine.check_usable() {
-            Ok(_) => since = None,
-            Err(why) if since.get_or_insert_with(Instant::now).elapsed() >= UNAVAILABLE_TIMEOUT => {
-                return why;
-            }
-            Err(_) => {}
-        }
-    }
+    outlast_outages(shared, engine, prepare).await
 }
 
 async fn launch_run(
+    shared: &InstancesShared,
     engine: &TrackedEngine,
     start: &StartInstance,
     environment: &RunEnvironment,
 ) -> Result<Option<u32>, String> {
-    match timeout(LAUNCH_TIMEOUT, engine.executor.launch_run(start, environment)).await {
-        Ok(launched) => launched,
-        Err(_) => Err(format!("{} did not start it within {} s", engine.kind(), LAUNCH_TIMEOUT.as_secs())),
+    let attempt = || engine.executor.launch_run(start, environment);
+    let launch = async {
+        match start.spec.workload {
+            // A container is named after its run, so a second attempt finds what the first one has started.
+            Workload::Container(_) => outlast_outages(shared, engine, attempt).await,
+            Workload::Process(_) | Workload::Unit(_) | Workload::Machine(_) => attempt().await,
+        }
+    };
+    let work = EngineWork::begin(shared, engine);
+    tokio::select! {
+        launched = launch => launched,
+        () = work.wait_for_timeout(LAUNCH_TIMEOUT) => {
+            Err(format!("{} did not start it within {} s", engine.kind(), LAUNCH_TIMEOUT.as_secs()))
+        }
     }
 }
 
@@ -284,14 +277,16 @@ pub(super) async fn sync_engine(shared: Arc<InstancesShared>, index: usize) {
             continue;
         }
         let before = expected_runs(&shared, engine);
+        let asked_at = boot_now();
         let found = match timeout(REPLY_TIMEOUT, engine.executor.list_runs(&shared.owner)).await {
             Ok(Ok(found)) => found,
             Ok(Err(why)) => {
-                mark_unavailable(&shared, engine, why);
+                mark_unavailable(&shared, engine, &why, asked_at);
                 continue;
             }
             Err(_) => {
-                mark_unavailable(&shared, engine, format!("no answer within {} s", REPLY_TIMEOUT.as_secs()));
+                let why = format!("no answer within {} s", REPLY_TIMEOUT.as_secs());
+                mark_unavailable(&shared, engine, &why, asked_at);
                 continue;
             }
         };
@@ -335,52 +330,8 @@ async fn survey_if_due(shared: &Arc<InstancesShared>, engine: &TrackedEngine) {
         SURVEY_INTERVAL
     };
     let recent = |(_, at): &(_, Instant)| at.elapsed() < interval;
-    if engine.lock_status().fact.as_ref().is_some_and(recent) {
-        return;
-    }
-    let survey_timeout = if engine.check_usable().is_ok() { REPLY_TIMEOUT } else { FIRST_SURVEY_TIMEOUT };
-    let fact = match timeout(survey_timeout, engine.executor.survey_engine()).await {
-        Ok(fact) => fact,
-        Err(_) => Err(explain_silence(engine, &format!("no answer within {} s", survey_timeout.as_secs()))),
-    };
-    update_fact(shared, engine, fact);
-}
-
-/// Notes that an engine that was usable does not answer now.
-fn mark_unavailable(shared: &Arc<InstancesShared>, engine: &TrackedEngine, why: String) {
-    update_fact(shared, engine, Err(explain_silence(engine, &why)));
-}
-
-fn explain_silence(engine: &TrackedEngine, why: &str) -> Unavailable {
-    let kind = engine.kind();
-    Unavailable {
-        why: format!("it does not answer: {why}"),
-        remedy: format!("look after {kind} on this node; what it runs is held by the guard meanwhile"),
-    }
-}
-
-fn update_fact(shared: &Arc<InstancesShared>, engine: &TrackedEngine, fact: Result<EngineFact, Unavailable>) {
-    let kind = engine.kind();
-    let changed = {
-        let mut status = engine.lock_status();
-        let changed = status.fact.as_ref().is_none_or(|(old, _)| *old != fact);
-        status.fact = Some((fact.clone(), Instant::now()));
-        if let Ok(fact) = &fact {
-            status.last_version.clone_from(&fact.version);
-        }
-        changed
-    };
-    match fact {
-        Ok(_) => drop(shared.lock_inventory().unavailable_engines.remove(&kind)),
-        Err(why) => drop(
-            shared
-                .lock_inventory()
-                .unavailable_engines
-                .insert(kind, format!("{kind} cannot be asked: {}", why.why)),
-        ),
-    }
-    if changed {
-        shared.notify_change();
+    if !engine.lock_status().fact.as_ref().is_some_and(recent) {
+        survey_engine(shared, engine).await;
     }
 }
 

@@ -46,6 +46,15 @@ pub struct ProbeTarget {
     pub(super) listeners: Arc<ListenerSearch>,
 }
 
+impl ProbeTarget {
+    /// True if the check is a command that the engine has to run inside the instance.
+    pub(super) fn is_probed_by_engine(&self, check: &HealthCheck) -> bool {
+        let HealthProbe::Exec { command } = &check.probe else { return false };
+        matches!(self.start.spec.workload, Workload::Container(_) | Workload::Machine(_))
+            && command.first().and_then(|program| plugin_name(program)).is_none()
+    }
+}
+
 /// Probes once, within the check's timeout. Returns `None` if the probe had to go through an engine that does not
 /// respond, because that says nothing about the instance.
 pub async fn probe_health(target: &ProbeTarget, check: &HealthCheck) -> Option<Result<String, ProbeFailure>> {
@@ -109,8 +118,7 @@ async fn probe_by_program(
         let answer = call_plugin::<CheckAnswer>(name, "check", data, limit).await;
         return Some(answer.and_then(|answer| answer.into_outcome(name)).map_err(ProbeFailure::from));
     }
-    let is_inside = matches!(target.start.spec.workload, Workload::Container(_) | Workload::Machine(_));
-    let engine = target.engine.as_ref().filter(|_| is_inside);
+    let engine = target.engine.as_ref().filter(|_| target.is_probed_by_engine(check));
     let probe = async {
         match engine {
             Some(engine) => engine.exec_command(&target.owner, &target.run, command).await,

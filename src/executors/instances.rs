@@ -32,6 +32,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::engine::TrackedEngine;
 use crate::certificate_watch::watch_certificates;
+use crate::engine_watch::EngineWork;
 use crate::first_answer::FirstRequest;
 use crate::health_probe::{ProbeTarget, probe_health};
 use crate::health_tracker::HealthTracker;
@@ -294,11 +295,7 @@ impl Instances {
 
     /// Returns the images of a container engine, and whether that engine is usable now.
     pub fn find_image_store(&self, engine: ContainerEngine) -> Option<(&dyn ImageStore, bool)> {
-        let kind = match engine {
-            ContainerEngine::Docker => ExecutorKind::Docker,
-            ContainerEngine::Podman => ExecutorKind::Podman,
-        };
-        let tracked = self.shared.engines.iter().find(|tracked| tracked.kind() == kind)?;
+        let tracked = self.find_container_engine(engine)?;
         Some((tracked.executor.image_store()?, tracked.check_usable().is_ok()))
     }
 
@@ -539,10 +536,15 @@ impl InstancesShared {
         check: HealthCheck,
         begun: BootMs,
     ) {
+        let kind = target.start.spec.workload.executor_kind();
+        let engine = self.engines.iter().find(|it| it.kind() == kind && target.is_probed_by_engine(&check));
         loop {
             let at = Instant::now();
             let probed_at = boot_now();
+            let work = engine.map(|engine| EngineWork::begin(&self, engine));
             let outcome = probe_health(&target, &check).await;
+            let was_interrupted = work.is_some_and(|work| work.was_interrupted());
+            let outcome = outcome.filter(|outcome| outcome.is_ok() || !was_interrupted);
             let freeze = self.lock_inventory().freezes.get(&run.instance.slot).copied();
             let frozen_for = freeze
                 .map_or(0, |(from, until)| until.min(boot_now()).0.saturating_sub(from.max(probed_at).0));
@@ -550,9 +552,10 @@ impl InstancesShared {
             let outcome = outcome.filter(|outcome| outcome.is_ok() || frozen_for <= check.timeout.0 / 2);
             // Failures during a pause would get the machine killed as soon as it continues.
             let outcome = outcome.filter(|_| !self.lock_inventory().is_paused(&run));
-            let age = boot_now().duration_since(begun);
             let (changed, interval) = {
                 let mut inventory = self.lock_inventory();
+                let now = boot_now();
+                let age = now.duration_since(begun) - inventory.measure_silence(kind, begun, now);
                 let Some(task) = inventory.runs.get_mut(&run).and_then(|run| run.check.as_mut()) else {
                     return;
                 };

@@ -23,6 +23,7 @@ use quorate_model::spec::ExecutorKind;
 use quorate_model::units::{BootMs, Millis, WallMs};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::engine_outages::EngineOutages;
 use crate::health_tracker::HealthTracker;
 use crate::last_output::LastOutputs;
 
@@ -60,8 +61,7 @@ pub(super) struct InstanceInventory {
     /// Dead containers that their engine does not remove, each with the cause and the remedy.
     pub(super) stuck_runs: BTreeMap<RunId, String>,
     pub(super) last_outputs: LastOutputs,
-    /// Engines that do not answer, and why.
-    pub(super) unavailable_engines: BTreeMap<ExecutorKind, String>,
+    pub(super) engine_outages: BTreeMap<ExecutorKind, EngineOutages>,
     /// The names that a front on this node should have certificates for.
     pub(super) host_names: BTreeSet<String>,
     /// Problems with the state folders of running instances.
@@ -153,6 +153,7 @@ impl InstanceInventory {
         self.apply_engine_state(instance);
         self.last_outputs.apply(instance);
         self.apply_probe_health(instance, now);
+        self.deduct_silence(instance, now);
         let trouble = self.state_troubles.get(&instance.id);
         instance.notes.extend(trouble.map(|trouble| InstanceNote::StateFolder(trouble.what.clone())));
         if age > STALE_AFTER && instance.phase.may_run() {
@@ -193,13 +194,29 @@ impl InstanceInventory {
             instance.phase = InstancePhase::Unknown(why.clone());
         }
         let kind = self.starts.get(&instance.id).map(|start| start.spec.workload.executor_kind());
-        let Some(why) = kind.and_then(|kind| self.unavailable_engines.get(&kind)) else { return };
+        let Some(why) = kind.and_then(|kind| self.engine_outages.get(&kind)?.present_cause()) else { return };
         // The guard observes a known process directly. Without a pid only the engine knows the phase, so the phase is
         // unknown while the engine does not respond.
         if instance.phase.may_run() && instance.pid.is_none() && !self.starts_in_progress.contains_key(&run) {
             instance.phase = InstancePhase::Unknown(why.clone());
         }
         instance.detail = InstanceDetail::Message(why.clone());
+    }
+
+    /// How much of the time from `from` to `now` this engine did not answer.
+    pub(super) fn measure_silence(&self, kind: ExecutorKind, from: BootMs, now: BootMs) -> Millis {
+        self.engine_outages.get(&kind).map_or(Millis(0), |outages| outages.measure_silence(from, now))
+    }
+
+    /// The leader judges a start by its age. Without its engine, an instance can neither start nor pass a check.
+    fn deduct_silence(&self, instance: &mut InstanceReport, now: BootMs) {
+        let is_starting = instance.phase == InstancePhase::Starting
+            || (instance.phase == InstancePhase::Running && instance.health == Health::Starting);
+        if let Some(start) = self.starts.get(&instance.id).filter(|_| is_starting) {
+            let from = BootMs(now.0.saturating_sub(instance.phase_age.0));
+            instance.phase_age =
+                instance.phase_age - self.measure_silence(start.spec.workload.executor_kind(), from, now);
+        }
     }
 
     /// True if the engine has paused this run.

@@ -30,7 +30,8 @@ const KILL_INTERVAL: Millis = Millis(10);
 /// The interval between rounds of log rotation and reaping while instances run.
 const UPKEEP_INTERVAL: Millis = Millis(500);
 
-/// How long an engine may take to report how a run ended, before the exit reason counts as unknown.
+/// How long an engine may take to report how a run ended. The exit reason then counts as unknown, unless it decides
+/// whether the work runs again.
 const EXIT_REPORT_TIMEOUT: Millis = Millis(5_000);
 
 /// The interval between checks for that report.
@@ -276,7 +277,16 @@ impl Supervisor {
             run.awaiting_exit_since = None;
             return true;
         }
-        now.duration_since(*run.awaiting_exit_since.get_or_insert(now)) < EXIT_REPORT_TIMEOUT
+        if now.duration_since(*run.awaiting_exit_since.get_or_insert(now)) < EXIT_REPORT_TIMEOUT {
+            return true;
+        }
+        // A stop or the end of the lease waits no longer for the engine.
+        let keeps_waiting = run.needs_exit_status() && run.record.ending.is_none();
+        if keeps_waiting && !run.is_exit_report_late {
+            run.is_exit_report_late = true;
+            self.changed = true;
+        }
+        keeps_waiting
     }
 
     /// True if the last output of a finished run has not reached the log yet. The exit is reported only afterwards,

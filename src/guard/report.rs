@@ -34,6 +34,10 @@ impl Supervisor {
                         None if run.settled_outcome().is_some() => InstancePhase::Stopping,
                         None if !run.has_started() || run.hook_step().is_some() => InstancePhase::Starting,
                         None if run.is_output_late => InstancePhase::Stopping,
+                        None if run.is_exit_report_late => InstancePhase::Unknown(format!(
+                            "its process has ended, and {} has not reported the exit code yet",
+                            record.start.spec.workload.executor_kind()
+                        )),
                         None => InstancePhase::Running,
                         Some(_) => InstancePhase::Stopping,
                     };

@@ -10,7 +10,7 @@ use quorate_host::system::{MIN_CPU_INTERVAL, ProcessStat, is_process_alive, proc
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::InstanceId;
 use quorate_model::observation::{ExitKind, ExitReason, InstanceUsage};
-use quorate_model::spec::{ExecutorKind, UnitSource, UnitWorkload, Workload};
+use quorate_model::spec::{ExecutorKind, RestartWhen, UnitSource, UnitWorkload, Workload};
 use quorate_model::units::{BootMs, CpuMillis, MemoryMib, Millis};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
@@ -89,6 +89,8 @@ pub struct InstanceRun {
     pub leftovers_since: Option<BootMs>,
     /// When the guard began to wait for the engine's exit report.
     pub awaiting_exit_since: Option<BootMs>,
+    /// True once that wait is so long that the run must no longer be reported as running.
+    pub is_exit_report_late: bool,
     /// When the guard began to wait for the last output to reach the log.
     pub awaiting_output_since: Option<BootMs>,
     /// True once that wait is so long that the run must no longer be reported as running.
@@ -134,6 +136,7 @@ impl InstanceRun {
             member: None,
             engine_end: None,
             awaiting_exit_since: None,
+            is_exit_report_late: false,
             awaiting_output_since: None,
             is_output_late: false,
             addresses: Default::default(),
@@ -146,6 +149,14 @@ impl InstanceRun {
     /// True if an engine starts this run and reports its end.
     pub fn has_engine(&self) -> bool {
         self.record.start.spec.workload.executor_kind() != ExecutorKind::Process
+    }
+
+    /// True if this is a container whose exit status decides whether its work is done. Its engine keeps that status
+    /// through a pause and a restart, so waiting for it is better than a guess.
+    pub fn needs_exit_status(&self) -> bool {
+        let spec = &self.record.start.spec;
+        matches!(spec.workload, Workload::Container(_))
+            && (spec.restart.when != RestartWhen::Always || spec.is_job_attempt())
     }
 
     pub fn has_started(&self) -> bool {
@@ -269,7 +280,8 @@ impl InstanceRun {
         };
         let memory_kills = self.group.as_ref().map_or(0, InstanceCgroup::memory_kills);
         // A stop that arrived after the main process had exited must not make finished work run again.
-        let kind = match self.record.ending.as_ref().filter(|_| self.leftovers_since.is_none()) {
+        let has_ended_by_itself = self.leftovers_since.is_some() || self.is_exit_report_late;
+        let kind = match self.record.ending.as_ref().filter(|_| !has_ended_by_itself) {
             Some(ending) if ending.kind == ExitKind::Stopped && self.killed_while_alive => ExitKind::Killed,
             Some(ending) => ending.kind,
             None if matches!(

@@ -119,6 +119,15 @@ pub enum ContainerEngine {
     Podman,
 }
 
+impl ContainerEngine {
+    pub fn executor_kind(self) -> ExecutorKind {
+        match self {
+            Self::Docker => ExecutorKind::Docker,
+            Self::Podman => ExecutorKind::Podman,
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum PullPolicy {
     /// Only if the engine does not have the image.
@@ -266,10 +275,7 @@ impl Workload {
     pub fn executor_kind(&self) -> ExecutorKind {
         match self {
             Workload::Process(_) => ExecutorKind::Process,
-            Workload::Container(one) => match one.engine {
-                ContainerEngine::Docker => ExecutorKind::Docker,
-                ContainerEngine::Podman => ExecutorKind::Podman,
-            },
+            Workload::Container(one) => one.engine.executor_kind(),
             Workload::Unit(_) => ExecutorKind::Systemd,
             Workload::Machine(_) => ExecutorKind::Libvirt,
         }

@@ -85,6 +85,8 @@ worded! {
         PhaseUnknown { node: NodeId, why: String } => "{node} cannot tell whether it runs: {why}";
         CannotRestart(node: NodeId, kind: ExecutorKind, cause: Unavailable) =>
             "{node} cannot start it again, because {kind} is unavailable there: {}; {}", cause.why, cause.remedy;
+        AwaitsEngine(node: NodeId, kind: ExecutorKind, cause: Unavailable) =>
+            "it waits for {kind} on {node}, which is unavailable: {}; {}", cause.why, cause.remedy;
         UnitStopping { unit: String, node: NodeId } =>
             "systemd on {node} is stopping {unit}, which may take as long as its TimeoutStopSec allows";
         StuckOnDisk { slot: SlotId, node: NodeId, trouble: String } where fence = Act::Fence(node.clone()) =>

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bollard::query_parameters::EventsOptions;
@@ -29,6 +30,7 @@ pub(super) async fn watch_events(shared: Arc<ContainerShared>) {
                     shared.notify_change();
                 }
             }
+            shared.disconnections.fetch_add(1, Ordering::SeqCst);
         }
         sleep(RETRY_DELAY).await;
     }

@@ -17,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::container::engine_access::ReachableEngine;
 use crate::container::exec::exec_command;
+use crate::container::raw_api::ping_engine;
 use crate::health_tracker::choose_start_interval;
 
 /// The interval and the timeout of a check that names none.
@@ -97,7 +98,9 @@ async fn probe_until_verdict(engine: &ReachableEngine, id: &str, check: &ImageCh
     let limit = check.max_start_time();
     let command = check.to_command();
     let mut last = "it was never probed".to_owned();
-    while begun.elapsed() < limit {
+    let mut silence = Duration::ZERO;
+    while begun.elapsed().saturating_sub(silence) < limit {
+        let round = Instant::now();
         let age = Millis(begun.elapsed().as_secs() * 1_000);
         sleep(Duration::from_millis(choose_start_interval(age).0)).await;
         let Some(command) = &command else { continue };
@@ -106,6 +109,10 @@ async fn probe_until_verdict(engine: &ReachableEngine, id: &str, check: &ImageCh
             Ok(Err(why)) => why,
             Err(_) => "it timed out".to_owned(),
         };
+        // A probe needs the engine, so the time in which that does not answer is not the container's.
+        if ping_engine(&engine.socket).await.is_err() {
+            silence += round.elapsed();
+        }
     }
     (
         Health::Unhealthy,

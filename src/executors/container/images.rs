@@ -35,6 +35,10 @@ fn name_in_registry(image: &WantedImage) -> Option<String> {
     }
 }
 
+fn is_build(image: &WantedImage) -> bool {
+    name_in_registry(image).is_none()
+}
+
 /// The tag that keeps the image in an engine.
 fn name_copy(image: &WantedImage, repository: &str) -> Option<String> {
     match image.digest().or(image.id()) {
@@ -172,7 +176,7 @@ impl ContainerShared {
         if self.locate_image(reached, image).await?.is_some() {
             return Ok(());
         }
-        let can_pull = image.pull != PullPolicy::Never && name_in_registry(image).is_some();
+        let can_pull = image.pull != PullPolicy::Never && !is_build(image);
         report_progress(format!("{} {}", if can_pull { "pulls" } else { "copies" }, image.name));
         let turn = self.find_fetch_turn(image);
         let _turn = turn.lock().await;
@@ -196,7 +200,20 @@ impl ContainerShared {
         };
         let Some(sources) = self.sources.get() else { return Err(why) };
         let mut failure = None;
-        for (node, held) in sources.find_holders(image).await {
+        let mut holders = sources.find_holders(image).await;
+        // Only another node can provide a recorded build, and an engine that does not answer has not denied having it.
+        while let Some(node) = holders.silent.first().filter(|_| holders.found.is_empty() && is_build(image))
+        {
+            report_progress(format!(
+                "waits for {engine} on {node}, which may have {name} and does not answer"
+            ));
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            if self.locate_image(reached, image).await?.is_some() {
+                return Ok(());
+            }
+            holders = sources.find_holders(image).await;
+        }
+        for (node, held) in holders.found {
             let sources = sources.as_ref();
             let layers = self.layers.find_held(reached, &held.layers, sources.locate_scratch()).await;
             let mut outcome =

@@ -40,6 +40,7 @@ mod volume_fill;
 mod volumes;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
@@ -71,6 +72,8 @@ use crate::container::raw_api::RawApiError;
 
 /// The interval between checks that a container's removal has finished.
 const REMOVE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// For a request whose caller decides how long to wait.
+const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// The timeout for log streams. It is long, because infrequent output is no reason to reconnect.
 const LOG_IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
@@ -85,6 +88,8 @@ struct ContainerShared {
     reachable: Mutex<Option<Arc<ReachableEngine>>>,
     cache: tokio::sync::Mutex<ContainerCache>,
     changes: watch::Sender<u64>,
+    /// How often the stream of events has ended.
+    disconnections: AtomicU64,
     sweeper: leftovers::LeftoverSweeper,
     /// Fills take turns, so that services which share a volume do not both fill it.
     fill_turn: tokio::sync::Mutex<()>,
@@ -104,6 +109,7 @@ impl ContainerExecutor {
             reachable: Mutex::default(),
             cache: tokio::sync::Mutex::default(),
             changes: watch::Sender::new(0),
+            disconnections: AtomicU64::new(0),
             sweeper: leftovers::LeftoverSweeper::default(),
             fill_turn: tokio::sync::Mutex::default(),
             host_names: Mutex::default(),
@@ -284,7 +290,9 @@ impl ContainerShared {
                 Err(_) => return Err(errors::describe_start_error(&error, spec)),
             },
         }
-        match reached.docker.start_container(&name, None::<StartContainerOptions>).await {
+        // A request that was given up could still be carried out, and a second one would then run the container again.
+        let docker = reached.docker.clone().with_timeout(NO_TIMEOUT);
+        match docker.start_container(&name, None::<StartContainerOptions>).await {
             Ok(()) => {}
             Err(error) if errors::http_status(&error) == Some(304) => {}
             Err(error) => return Err(errors::describe_start_error(&error, spec)),
@@ -334,10 +342,7 @@ impl ContainerShared {
 
 impl Executor for ContainerExecutor {
     fn kind(&self) -> ExecutorKind {
-        match self.shared.engine {
-            ContainerEngine::Docker => ExecutorKind::Docker,
-            ContainerEngine::Podman => ExecutorKind::Podman,
-        }
+        self.shared.engine.executor_kind()
     }
 
     fn survey_engine(&self) -> BoxFuture<'_, Result<EngineFact, Unavailable>> {
@@ -467,6 +472,10 @@ impl Executor for ContainerExecutor {
 
     fn image_store(&self) -> Option<&dyn ImageStore> {
         Some(&*self.shared)
+    }
+
+    fn count_disconnections(&self) -> u64 {
+        self.shared.disconnections.load(Ordering::SeqCst)
     }
 
     fn run_account(&self) -> Option<u32> {

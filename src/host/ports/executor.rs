@@ -238,6 +238,10 @@ pub trait Executor: Send + Sync + 'static {
     }
     /// Changes whenever a run began or ended, as far as the engine reports it.
     fn subscribe_changes(&self) -> watch::Receiver<u64>;
+    /// How often the engine has closed a lasting connection. This reveals a restart that is over before the next survey.
+    fn count_disconnections(&self) -> u64 {
+        0
+    }
     /// The account that the engine's runs use, if it is not the node's.
     fn run_account(&self) -> Option<u32> {
         None

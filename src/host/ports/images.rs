@@ -139,7 +139,7 @@ pub trait ImageSources: Send + Sync {
     /// Returns the content of the secret with the cluster's logins, if there is one.
     fn read_logins(&self) -> BoxFuture<'_, Result<Option<Vec<u8>>, String>>;
     /// Returns the other nodes that have the image for this kind of processor.
-    fn find_holders<'a>(&'a self, image: &'a WantedImage) -> BoxFuture<'a, Vec<(NodeId, HeldImage)>>;
+    fn find_holders<'a>(&'a self, image: &'a WantedImage) -> BoxFuture<'a, ImageHolders>;
     /// Asks a node for the image with this ID. It may send the held layers too, as nodes before 0.13 do.
     fn open_archive<'a>(
         &'a self,
@@ -148,4 +148,12 @@ pub trait ImageSources: Send + Sync {
         id: &'a str,
         held: &'a HeldLayers,
     ) -> BoxFuture<'a, Result<ImageArchive, String>>;
+}
+
+/// What the other nodes have answered when they were asked for an image.
+#[derive(Debug, Default)]
+pub struct ImageHolders {
+    pub found: Vec<(NodeId, HeldImage)>,
+    /// The nodes that may have the image, but whose engine does not answer.
+    pub silent: Vec<NodeId>,
 }

@@ -15,8 +15,8 @@ pub use executor::{
     EngineRunStage, Executor, ExecutorError, Guard, PrepareProgress, RunEnvironment, RunId,
 };
 pub use images::{
-    ContainerNetwork, EngineHoldings, HeldImage, HeldLayers, ImageArchive, ImageSources, ImageStore,
-    RegistryLogins,
+    ContainerNetwork, EngineHoldings, HeldImage, HeldLayers, ImageArchive, ImageHolders, ImageSources,
+    ImageStore, RegistryLogins,
 };
 pub use instance_logs::{InstanceLogChunk, InstanceLogQuery, InstanceLogStart, LogNote, RunStart};
 pub use raft::{

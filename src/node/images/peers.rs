@@ -7,7 +7,7 @@ use futures::future::{BoxFuture, join_all};
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use quorate_assets::sealing::open_config;
-use quorate_host::ports::{HeldImage, HeldLayers, ImageArchive, ImageSources, RegistryLogins};
+use quorate_host::ports::{HeldImage, HeldLayers, ImageArchive, ImageHolders, ImageSources, RegistryLogins};
 use quorate_host::system::boot_now;
 use quorate_model::ids::{AssetName, NodeId};
 use quorate_model::image::{LOGINS_SECRET, WantedImage};
@@ -46,6 +46,9 @@ struct ImageAnswer {
     held: Option<HeldImage>,
     digest: Option<String>,
     architecture: String,
+    /// True if the node's engine has worked and does not answer now, so that `held` means nothing.
+    #[serde(default)]
+    is_silent: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -106,6 +109,12 @@ pub(super) async fn find_needed_images(
 
 async fn answer_here(context: &NodeContext, question: &ImageQuestion) -> Result<ImageAnswer, String> {
     let image = &question.image;
+    let architecture = std::env::consts::ARCH.to_owned();
+    let is_silent =
+        context.local_work.instances.as_ref().is_some_and(|all| all.is_engine_silent(image.engine));
+    if is_silent && question.registry.is_none() {
+        return Ok(ImageAnswer { held: None, digest: None, architecture, is_silent });
+    }
     let store = context
         .local_work
         .image_store(image.engine)
@@ -115,7 +124,7 @@ async fn answer_here(context: &NodeContext, question: &ImageQuestion) -> Result<
         Some(logins) => (None, Some(store.ask_registry(image, logins).await?)),
         None => (store.find_image(image).await?, None),
     };
-    Ok(ImageAnswer { held, digest, architecture: std::env::consts::ARCH.to_owned() })
+    Ok(ImageAnswer { held, digest, architecture, is_silent })
 }
 
 pub(crate) async fn serve_archive(
@@ -169,14 +178,30 @@ pub(super) struct SurveyedEngine {
     architecture: String,
 }
 
-/// Returns the nodes whose engine answers, this one first.
-pub(super) async fn survey_engines(context: &NodeContext, image: &WantedImage) -> Vec<SurveyedEngine> {
-    let surveys = list_nodes_to_ask(context, image).into_iter().map(|asked| async move {
+#[derive(Default)]
+pub(super) struct ImageSurvey {
+    /// The nodes whose engine answers, this one first.
+    pub engines: Vec<SurveyedEngine>,
+    /// The nodes whose engine may answer later.
+    pub silent: Vec<NodeId>,
+}
+
+pub(super) async fn survey_engines(context: &NodeContext, image: &WantedImage) -> ImageSurvey {
+    let questions = list_nodes_to_ask(context, image).into_iter().map(|asked| async move {
         let question = ImageQuestion { image: image.clone(), registry: None };
-        let answer = timeout(SURVEY_TIMEOUT, ask_node(context, &asked, question)).await.ok()?.ok()?;
-        Some(SurveyedEngine { node: asked, held: answer.held, architecture: answer.architecture })
+        (timeout(SURVEY_TIMEOUT, ask_node(context, &asked, question)).await, asked)
     });
-    join_all(surveys).await.into_iter().flatten().collect()
+    let mut survey = ImageSurvey::default();
+    for (answer, node) in join_all(questions).await {
+        match answer {
+            Err(_) | Ok(Ok(ImageAnswer { is_silent: true, .. })) => survey.silent.push(node),
+            Ok(Ok(ImageAnswer { held, architecture, .. })) => {
+                survey.engines.push(SurveyedEngine { node, held, architecture });
+            }
+            Ok(Err(_)) => {}
+        }
+    }
+    survey
 }
 
 fn list_nodes_to_ask(context: &NodeContext, image: &WantedImage) -> Vec<NodeId> {
@@ -242,12 +267,14 @@ impl ImageSources for ClusterSources {
         .boxed()
     }
 
-    fn find_holders<'a>(&'a self, image: &'a WantedImage) -> BoxFuture<'a, Vec<(NodeId, HeldImage)>> {
+    fn find_holders<'a>(&'a self, image: &'a WantedImage) -> BoxFuture<'a, ImageHolders> {
         async move {
-            let Ok(context) = self.find_node() else { return Vec::new() };
-            let mut engines = survey_engines(&context, image).await;
+            let Ok(context) = self.find_node() else { return ImageHolders::default() };
+            let ImageSurvey { mut engines, mut silent } = survey_engines(&context, image).await;
             engines.retain(|it| it.node != *context.node_id() && it.architecture == std::env::consts::ARCH);
-            engines.into_iter().filter_map(|it| Some((it.node, it.held?))).collect()
+            silent.retain(|node| node != context.node_id());
+            let found = engines.into_iter().filter_map(|it| Some((it.node, it.held?))).collect();
+            ImageHolders { found, silent }
         }
         .boxed()
     }

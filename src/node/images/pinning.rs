@@ -132,7 +132,7 @@ fn choose_source(state: &State, file: &[Arc<ServiceSpec>], spec: &ServiceSpec, p
 
 async fn resolve_tag(context: &NodeContext, lookup: &TagLookup) -> Result<ImagePin, String> {
     let image = &lookup.image;
-    let mut engines = survey_engines(context, image).await;
+    let mut engines = survey_engines(context, image).await.engines;
     if engines.is_empty() {
         return Err("no node's engine answers".to_owned());
     }
@@ -158,7 +158,7 @@ async fn resolve_tag(context: &NodeContext, lookup: &TagLookup) -> Result<ImageP
     if let Some(recorded) = &lookup.recorded {
         // The tag in an engine may be older than the recorded image, which was pulled by its digest.
         let pinned = WantedImage { pin: Some(recorded.clone()), ..image.clone() };
-        let holders = survey_engines(context, &pinned).await;
+        let holders = survey_engines(context, &pinned).await.engines;
         // A recorded image that nobody has or can pull is worth less than any other.
         if find_newest(&holders, |_| true)
             .map_or(recorded.is_pullable, |current| current.created >= held.created)

@@ -217,10 +217,12 @@ async fn attempt_supply(
     let judge_look = |is_there: bool| if is_there { SupplyStage::Ready } else { SupplyStage::Absent };
     let attempt = async {
         match supply {
-            Supply::Image(image) => find_store(image.engine)?
-                .fetch_image(image, report_progress)
-                .await
-                .map(|()| SupplyStage::Ready),
+            Supply::Image(image) => {
+                let store = find_store(image.engine)?;
+                let instances = context.local_work.instances.as_ref().ok_or("it runs no containers")?;
+                let fetch = || store.fetch_image(image, report_progress);
+                instances.outlast_outages(image.engine, fetch).boxed().await.map(|()| SupplyStage::Ready)
+            }
             Supply::Artifact(slot, spec) => {
                 let folder = locate_staging(&context.local_work.layout, supply.key());
                 let staging =

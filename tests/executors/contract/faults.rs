@@ -2,7 +2,7 @@
 
 use quorate_host::ports::ExecutorError;
 use quorate_host::system::{ProcessStat, boot_now};
-use quorate_model::effect::Isolation;
+use quorate_model::effect::{Isolation, StartInstance};
 use quorate_model::observation::{ExitKind, Health, InstancePhase};
 use quorate_model::units::Millis;
 use rustix::process::Signal;
@@ -13,6 +13,10 @@ use crate::rig::{alive, signal_process, stop, until, until_so};
 
 async fn own() -> Bed {
     Bed::over(Kind::Docker, Some(Engine::own_docker().await)).await
+}
+
+fn is_unavailable(bed: &Bed) -> bool {
+    bed.all().executor_facts().iter().any(|fact| fact.unavailable.is_some())
 }
 
 #[tokio::test]
@@ -58,60 +62,37 @@ async fn killed_under_load(mut bed: Bed) {
     }
     // Three more instances are starting when the engine is killed.
     let starts: Vec<_> = names[3..].iter().map(|name| bed.plain(name, "1.5", "exec sleep 100")).collect();
-    let (_, ()) = tokio::join!(
-        futures::future::join_all(starts.iter().map(|start| bed.all().start_instance(start.clone()))),
-        async {
-            until("one of them is being made", async || {
-                let names = bed.engine().names(&bed.owner).await;
-                (names.len() > 3).then_some(())
-            })
-            .await;
-            bed.engine().signal(Signal::KILL);
+    let mut engine = bed.engine.take().unwrap();
+    let all = futures::future::join_all(starts.iter().map(|start| bed.start(start)));
+    let (outcomes, ()) = tokio::join!(all, async {
+        let is_made = async || (engine.names(&bed.owner).await.len() > 3).then_some(());
+        until("one of them is being made", is_made).await;
+        engine.signal(Signal::KILL);
+        until_so("its absence is told", || is_unavailable(&bed)).await;
+        for (name, pid) in names.iter().zip(&pids) {
+            assert!(alive(*pid), "{name} ended with its engine");
+            let instance = bed.instance(name).unwrap();
+            assert_eq!((instance.phase, instance.health), (InstancePhase::Running, Health::Healthy));
         }
-    );
-    for (name, pid) in names.iter().zip(&pids) {
-        assert!(alive(*pid), "{name} ended with its engine");
-        assert_eq!(bed.instance(name).unwrap().phase, InstancePhase::Running);
-    }
-    until("its absence is told", async || {
-        let facts = bed.all().executor_facts();
-        facts.into_iter().find_map(|fact| fact.unavailable)
-    })
-    .await;
-    for name in &names[..3] {
-        assert_eq!(bed.instance(name).unwrap().health, Health::Healthy);
-    }
-    let back = boot_now();
-    bed.engine.as_mut().unwrap().restart().await;
-    // Each instance must either run exactly once or report a failed start, and no unknown container may remain.
-    until("all is settled", async || {
-        let inventory = bed.all().list_slots();
-        let settled = inventory.values().filter_map(|slot| slot.instance.as_ref()).all(|one| {
-            matches!(
-                one.phase,
-                InstancePhase::Running | InstancePhase::StartFailed(_) | InstancePhase::Exited(_)
-            )
-        });
-        let known = bed.all().executor_facts().iter().all(|fact| fact.unavailable.is_none());
-        (settled && known).then_some(())
-    })
-    .await;
-    println!("all was settled {:?} after the engine was started again", boot_now().duration_since(back));
+        engine.restart().await;
+    });
+    bed.engine = Some(engine);
+    until_so("its return is told", || !is_unavailable(&bed)).await;
     for (name, pid) in names.iter().zip(&pids) {
         assert_eq!(bed.running(name).await, *pid);
     }
-    for start in &starts {
+    // The starts have waited for the engine. One that it had left half done may fail, and a node then repeats it.
+    for (start, outcome) in starts.iter().zip(outcomes) {
         let name = start.id.slot.service.to_string();
-        // Repeat each start that failed, as a node does.
-        let again = match bed.instance(&name).map(|one| one.phase) {
-            Some(InstancePhase::Running) => continue,
-            _ => {
-                let mut again = start.clone();
-                again.restart = 1;
-                again
-            }
-        };
-        bed.start(&again).await.unwrap();
+        println!("the start of {name}: {outcome:?}");
+        let phase = until("the start is settled", async || {
+            bed.instance(&name)
+                .map(|one| one.phase)
+                .filter(|it| *it == InstancePhase::Running || !it.may_run())
+        });
+        if phase.await != InstancePhase::Running {
+            bed.start(&StartInstance { restart: 1, ..start.clone() }).await.unwrap();
+        }
         bed.running(&name).await;
     }
     until("each runs once", async || (bed.engine().names(&bed.owner).await.len() == 6).then_some(())).await;
@@ -142,18 +123,40 @@ async fn timed_a_frozen_engine_holds_up_no_deadline() {
 }
 
 #[tokio::test]
-async fn an_engine_that_is_stuck_keeps_a_start_waiting_only_for_a_while_and_is_named() {
+async fn a_paused_engine_fails_no_start_and_loses_no_exit_code() {
     let bed = own().await;
+    let once = json!({"restart": "never"});
+    let mut pids = Vec::new();
+    for name in ["step", "aborted"] {
+        let text = "trap 'exit 7' USR1; echo ran; while :; do sleep 0.05; done";
+        bed.start(&bed.script(name, "1.5", text, once.clone(), json!({}))).await.unwrap();
+        pids.push(bed.running(name).await);
+        until("it has set its trap", async || bed.output(name).await.contains("ran").then_some(())).await;
+    }
     bed.engine().signal(Signal::STOP);
-    let start = bed.plain("web", "1.5", "exec sleep 100");
-    let error = bed.start(&start).await.unwrap_err().to_string();
-    assert!(error.contains("docker could not prepare it: it does not answer"), "{error}");
-    // The instance is known not to run, whatever the engine does next, so it may be placed elsewhere.
-    assert!(bed.failed("web").await.contains("look after docker"));
-    bed.engine().signal(Signal::CONT);
-    let again = quorate_model::effect::StartInstance { restart: 1, ..start };
-    until("it is started again", async || bed.start(&again).await.ok()).await;
+    pids.into_iter().for_each(|pid| signal_process(pid, Signal::USR1));
+    let [web, moved] = ["web", "moved"].map(|name| bed.plain(name, "1.5", "exec sleep 100"));
+    let (started, cancelled, ()) = tokio::join!(bed.start(&web), bed.start(&moved), async {
+        for name in ["step", "aborted"] {
+            let is_open =
+                || bed.instance(name).is_some_and(|it| matches!(it.phase, InstancePhase::Unknown(_)));
+            until_so("the guard waits for the exit code", is_open).await;
+        }
+        until_so("the silence is told", || is_unavailable(&bed)).await;
+        let waiting = bed.instance("web").unwrap();
+        assert_eq!(waiting.phase, InstancePhase::Starting);
+        assert!(waiting.phase_age < Millis(4_000), "the silence counts against the start: {waiting:?}");
+        // Neither wait holds up a stop, so an instance can still be placed elsewhere.
+        for name in ["aborted", "moved"] {
+            bed.all().stop_instance(stop(name, "1.9", 0)).await.unwrap();
+            until_so("it has stopped", || bed.instance(name).is_none_or(|it| !it.phase.may_run())).await;
+        }
+        bed.engine().signal(Signal::CONT);
+    });
+    started.unwrap();
+    cancelled.unwrap_err();
     bed.running("web").await;
+    assert_eq!(bed.exited("step").await.code, Some(7));
 }
 
 #[tokio::test]

@@ -8,7 +8,9 @@ use quorate_model::env_file::EnvSyntax;
 use quorate_model::ids::Version;
 use quorate_model::image::WantedImage;
 use quorate_model::level::FeatureLevel;
-use quorate_model::observation::{Health, InstanceNote, SupplyReport, SupplyStage, Unavailable};
+use quorate_model::observation::{
+    Health, InstanceNote, InstancePhase, SupplyReport, SupplyStage, Unavailable,
+};
 use quorate_model::spec::{ExecutorKind, OnFailure, ServiceSpec, SpecDefaults, Workload, parse_services};
 use quorate_state::command::{AssetChange, Command, ReleaseOrder, SeparatedVersion};
 use quorate_state::plan_report::ChoiceAction;
@@ -167,13 +169,47 @@ fn a_step_that_is_restarted_while_it_runs_ends_first_and_then_runs_again() {
 #[test]
 fn a_release_waits_for_an_engine_that_does_not_answer() {
     let mut world = with_release("db:1 web:1");
-    let silent = Unavailable { why: "no answer".to_owned(), remedy: "start it".to_owned() };
-    world.executor("n2", ExecutorKind::Docker, Some(silent));
+    silence_engine(&mut world);
     carry_out(&mut world, release("db:1 web:2"));
     assert_eq!(fate(&world), (2, ReleaseFate::Running));
     world.executor("n2", ExecutorKind::Docker, None);
     world.settle();
     assert_eq!(running(&world), "db:1 web:2");
+}
+
+fn silence_engine(world: &mut World) {
+    let silent = Unavailable { why: "no answer".to_owned(), remedy: "start it".to_owned() };
+    world.executor("n2", ExecutorKind::Docker, Some(silent));
+}
+
+#[test]
+fn a_release_stops_nothing_while_the_engine_could_not_start_its_successor() {
+    let mut world = with_release(FIRST);
+    carry_out(&mut world, release("db:1 migrate:2 web:1 worker:2"));
+    take_changes(&mut world);
+    silence_engine(&mut world);
+    end_migration(&mut world, 0);
+    assert_eq!(take_changes(&mut world), "-migrate/0");
+    assert!(format!("{:?}", world.plan().waiting).contains("AwaitsEngine"));
+    world.executor("n2", ExecutorKind::Docker, None);
+    world.settle();
+    assert_eq!((fate(&world), running(&world).as_str()), ((2, ReleaseFate::Done), "db:1 web:1 worker:2"));
+}
+
+#[test]
+fn a_step_stays_with_its_silent_engine_while_a_server_that_cannot_start_moves() {
+    for phase in [InstancePhase::Starting, InstancePhase::Unknown("no exit code".to_owned())] {
+        let mut world = with_release(FIRST);
+        carry_out(&mut world, release(SECOND));
+        silence_engine(&mut world);
+        for name in ["migrate/0", "worker/0"] {
+            world.instance_on("n2", name, |instance| (instance.phase, instance.pid) = (phase.clone(), None));
+        }
+        world.pass(20_000);
+        world.settle();
+        assert_eq!((fate(&world), world.at("migrate/0").as_str()), ((2, ReleaseFate::Running), "n2"));
+        assert_ne!(world.at("worker/0"), "n2");
+    }
 }
 
 #[test]

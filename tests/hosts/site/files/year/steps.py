@@ -52,6 +52,17 @@ def release(turn, application):
 
 
 @step()
+def release_while_docker_pauses(turn):
+    """Docker stops answering at a drawn moment of the release, which has to arrive all the same."""
+    host = next(process.host for process in list_processes() if process.program == "shop")
+    turn.owner.project.releases["shop"] = turn.number
+    turn.owner.build_image()
+    signal = "systemctl kill --kill-whom=main docker -s"
+    pause = f"sleep {turn.draw.uniform(1, 4):.1f}; {signal} STOP; sleep 20; {signal} CONT"
+    do_together(lambda act: act(), [lambda: type_on(host, pause), lambda: turn.owner.deploy("shop")])
+
+
+@step()
 def release_and_roll_back(turn):
     application = turn.draw.choice(APPLICATIONS)
     earlier = turn.owner.project.releases[application]
