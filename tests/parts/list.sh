@@ -37,6 +37,7 @@ declare -A TESTS_OF=(
   [systemd]='^(units::|hosts::|cluster::(install|packages)::|partition::engines::unit::|partition::names::installed::|updates::an_updated_node)'
   [site]='^hosts::site::|^partition::engines::images::'
   [mail]='^hosts::site::alerts::'
+  [site-registry]='^hosts::site::registry::'
   [laptop]='^hosts::site::laptop::'
   [cgroup2]='^(cgroup2::|watchdog::a_host_whose)'
   [libvirt]='^(machines::|partition::engines::(machine|moves)::)'
@@ -227,6 +228,10 @@ install_site() {
 # Debian's OpenSMTPD, for a host of the site.
 has_mail() { [ -e "$parts_folder/site-mail/.done" ]; }
 install_mail() { { has_site || install_site; } && tests/parts/site-packages.sh mail opensmtpd; }
+
+# Debian's docker-registry, for a host of the site.
+has_site-registry() { [ -e "$parts_folder/site-registry/.done" ]; }
+install_site-registry() { { has_site || install_site; } && tests/parts/site-packages.sh registry docker-registry; }
 
 # What the site needs for docs/guides, and the programs of their reader.
 has_laptop() { has git ssh ssh-keygen && [ -e "$parts_folder/site-laptop/python.tar" ]; }

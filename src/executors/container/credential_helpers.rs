@@ -25,8 +25,8 @@ struct HelperLogin {
     secret: String,
 }
 
-/// Returns the login for a server. An error names the helper and never contains its output, which may be a secret.
-pub(super) async fn ask_helper(helper: &str, server: &str) -> anyhow::Result<DockerCredentials> {
+/// Returns the login for a server, if the helper has one. An error names the helper and never contains its output, which may be a secret.
+pub(super) async fn ask_helper(helper: &str, server: &str) -> anyhow::Result<Option<DockerCredentials>> {
     let name = format!("docker-credential-{helper}");
     ensure!(!helper.contains('/'), "{helper:?} is not the name of a credential helper");
     let program = find_program(&name).with_context(|| format!("{name} is not in the node's PATH"))?;
@@ -43,17 +43,21 @@ pub(super) async fn ask_helper(helper: &str, server: &str) -> anyhow::Result<Doc
         ProgramCall { input: server.to_owned(), max_output_bytes: ProgramCall::MAX_METADATA_BYTES, ..call };
     let output = run_program(call, HELPER_TIMEOUT).await?;
     if !output.status.success() {
-        ensure!(!output.stdout.contains(NO_LOGIN), "{name} has no login for {server}");
+        if output.stdout.contains(NO_LOGIN) {
+            return Ok(None);
+        }
         tracing::warn!("{name} failed: {:.500}", clean_line(&output.describe_output()));
         bail!("{name} failed ({}), and the node's log has its output", output.status);
     }
     let Ok(HelperLogin { username, secret }) = serde_json::from_str(&output.stdout) else {
         bail!("{name} did not print a login as JSON");
     };
-    ensure!(!secret.is_empty(), "{name} has no login for {server}");
-    Ok(if username == TOKEN_USER {
+    if secret.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(if username == TOKEN_USER {
         DockerCredentials { identitytoken: Some(secret), ..DockerCredentials::default() }
     } else {
         DockerCredentials { username: Some(username), password: Some(secret), ..DockerCredentials::default() }
-    })
+    }))
 }

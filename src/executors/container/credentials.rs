@@ -1,5 +1,8 @@
 //! Reads registry credentials from the files that `docker login` and `podman login` write, as described in
 //! containers-auth.json(5). A file holds a login itself, or names the credential helper that has it.
+//!
+//! For Docker, an entry that `docker pull` would use comes first. Without one, the rules of Podman apply, which also
+//! accept other names of Docker Hub and logins for a part of a registry. So one secret serves both engines.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,6 +14,7 @@ use bollard::BollardRequest;
 use bollard::auth::DockerCredentials;
 use http::HeaderValue;
 use quorate_host::system::read_text;
+use quorate_model::spec::ContainerEngine;
 use serde::Deserialize;
 
 use super::credential_helpers::ask_helper;
@@ -18,7 +22,7 @@ use super::credential_helpers::ask_helper;
 #[derive(Deserialize, Default)]
 #[serde(default, rename_all = "camelCase")]
 struct RegistryAuthFile {
-    auths: BTreeMap<String, RegistryLogin>,
+    auths: Option<BTreeMap<String, RegistryLogin>>,
     cred_helpers: Option<BTreeMap<String, String>>,
     creds_store: Option<String>,
 }
@@ -27,7 +31,18 @@ struct RegistryAuthFile {
 #[serde(default)]
 struct RegistryLogin {
     auth: Option<String>,
+    username: Option<String>,
+    password: Option<String>,
+    #[serde(alias = "identityToken")]
     identitytoken: Option<String>,
+    #[serde(alias = "registryToken")]
+    registrytoken: Option<String>,
+}
+
+impl RegistryAuthFile {
+    fn list_entries(&self) -> impl Iterator<Item = (&String, &RegistryLogin)> {
+        self.auths.iter().flatten()
+    }
 }
 
 /// Docker's own registry, as images and these files name it.
@@ -68,20 +83,44 @@ pub(super) fn full_repository(image: &str) -> String {
     format!("{registry}/{library}{path}")
 }
 
-/// Normalises an entry's key to a registry, or a path within a registry. A URL such as `https://index.docker.io/v1/` is
-/// reduced to its host.
-fn normalize_key(key: &str) -> String {
+/// The key under which `docker login` stores the login for an image.
+fn name_docker_key(image: &str) -> &str {
+    match image.split_once('/') {
+        // Docker takes this name for a registry of its own.
+        Some((host @ "registry-1.docker.io", _)) => host,
+        _ if image_registry(image) == DOCKER_HUB => DOCKER_HUB_SERVER,
+        _ => image_registry(image),
+    }
+}
+
+/// Splits an entry's key into its host and its path, and says whether it is a URL.
+fn split_key(key: &str) -> (&str, &str, bool) {
     let bare = key.trim_start_matches("https://").trim_start_matches("http://");
-    let is_address = bare.len() < key.len() || bare.ends_with("/v1/") || bare.ends_with("/v2/");
     let (host, path) = bare.split_once('/').unwrap_or((bare, ""));
-    let host = normalize_host(host);
-    let path = path.trim_end_matches('/');
-    if is_address || path.is_empty() { host.to_owned() } else { format!("{host}/{path}") }
+    (
+        host,
+        path.trim_end_matches('/'),
+        bare.len() < key.len() || bare.ends_with("/v1/") || bare.ends_with("/v2/"),
+    )
+}
+
+/// The registry, or the path within a registry, that an entry's key covers. A URL covers its whole host. `None` for the
+/// further URLs of Docker Hub, under which a login through the browser keeps tokens that the registry does not accept.
+fn normalize_key(key: &str) -> Option<String> {
+    let (host, path, is_url) = split_key(key);
+    match (normalize_host(host), path) {
+        (DOCKER_HUB, _) if is_url && !["", "v1", "v2"].contains(&path) => None,
+        (host, _) if is_url || path.is_empty() => Some(host.to_owned()),
+        (host, _) => Some(format!("{host}/{path}")),
+    }
 }
 
 /// Returns the credentials for an image from the first file that has any, or else the reason why there are none.
-pub(super) async fn find_credentials(files: &[PathBuf], image: &str) -> Result<DockerCredentials, String> {
-    let registry = image_registry(image);
+pub(super) async fn find_credentials(
+    files: &[PathBuf],
+    engine: ContainerEngine,
+    image: &str,
+) -> Result<DockerCredentials, String> {
     let mut problem = None;
     for path in files {
         let file = match read_text(path).and_then(|text| parse_file(&text)) {
@@ -92,15 +131,18 @@ pub(super) async fn find_credentials(files: &[PathBuf], image: &str) -> Result<D
                 continue;
             }
         };
-        if let Some((helper, server)) = find_helper(&file, registry) {
+        if let Some((helper, server)) = find_helper(&file, engine, image) {
             match ask_helper(helper, server).await {
-                Ok(login) => {
-                    return Ok(DockerCredentials { serveraddress: Some(registry.to_owned()), ..login });
+                Ok(Some(login)) => return Ok(address_login(login, engine, image)),
+                // A password in the file is then left over from before the helper, and may be refused.
+                Ok(None) => {
+                    problem = Some(format!("docker-credential-{helper} has no login for {server}"));
+                    continue;
                 }
                 Err(error) => problem = Some(format!("{error:#}")),
             }
         }
-        if let Some(login) = find_inline_login(&file, image) {
+        if let Some(login) = find_inline_login(&file, engine, image) {
             return Ok(login);
         }
     }
@@ -110,9 +152,13 @@ pub(super) async fn find_credentials(files: &[PathBuf], image: &str) -> Result<D
 
 /// Returns the login for an image from the text of the cluster's secret. A credential helper that it names is never
 /// run, because whoever may store a secret need not be allowed to run programs on the hosts.
-pub(super) fn find_in_secret(text: &[u8], image: &str) -> Result<Option<DockerCredentials>, String> {
+pub(super) fn find_in_secret(
+    text: &[u8],
+    engine: ContainerEngine,
+    image: &str,
+) -> Result<Option<DockerCredentials>, String> {
     let file = parse_file(&String::from_utf8_lossy(text)).map_err(|error| error.to_string())?;
-    Ok(find_inline_login(&file, image))
+    Ok(find_inline_login(&file, engine, image))
 }
 
 /// The parser's own message could quote a secret, so an error names only the line.
@@ -121,47 +167,90 @@ fn parse_file(text: &str) -> io::Result<RegistryAuthFile> {
         .map_err(|error| io::Error::other(format!("its JSON has a mistake in line {}", error.line())))
 }
 
-/// Returns the helper for a registry, and the name under which the helper stores the registry's login.
-fn find_helper<'f>(file: &'f RegistryAuthFile, registry: &'f str) -> Option<(&'f str, &'f str)> {
-    let own = file.cred_helpers.iter().flatten().find(|(key, _)| normalize_key(key) == registry);
-    let (helper, server) = match own {
-        Some((key, helper)) => (helper, key.as_str()),
-        None if registry == DOCKER_HUB => (file.creds_store.as_ref()?, DOCKER_HUB_SERVER),
-        None => {
-            let key = file.auths.keys().find(|key| normalize_key(key) == registry);
-            (file.creds_store.as_ref()?, key.map_or(registry, String::as_str))
+/// Returns the helper for an image, and the name under which the helper stores its registry's login.
+fn find_helper<'f>(
+    file: &'f RegistryAuthFile,
+    engine: ContainerEngine,
+    image: &'f str,
+) -> Option<(&'f str, &'f str)> {
+    let key = name_docker_key(image);
+    let is_of_registry = |name: &&String| normalize_key(name).is_some_and(|it| it == image_registry(image));
+    let helpers = || file.cred_helpers.iter().flatten().map(|(name, helper)| (helper, name));
+    let exact = helpers().find(|(_, name)| *name == key).map(|(helper, _)| (helper, key));
+    let similar =
+        helpers().find(|(_, name)| is_of_registry(name)).map(|(helper, name)| (helper, name.as_str()));
+    // An old Docker has stored the login under a URL.
+    let names = || file.list_entries().map(|(name, _)| name);
+    let is_under_key = key == DOCKER_HUB_SERVER || names().any(|name| name == key);
+    let server = names().find(is_of_registry).filter(|_| !is_under_key).map_or(key, String::as_str);
+    let store = file.creds_store.as_ref().filter(|helper| !helper.is_empty()).map(|helper| (helper, server));
+    let (helper, server) = match engine {
+        ContainerEngine::Docker => {
+            let has_login = || find_docker_entry(file, image).and_then(read_login).is_some();
+            exact.or(store).or(similar.filter(|_| !has_login()))?
         }
+        ContainerEngine::Podman => exact.or(similar).or(store)?,
     };
     (!helper.is_empty()).then_some((helper.as_str(), server))
 }
 
-/// Returns the most specific matching entry.
-fn find_inline_login(file: &RegistryAuthFile, image: &str) -> Option<DockerCredentials> {
+fn find_docker_entry<'f>(file: &'f RegistryAuthFile, image: &str) -> Option<&'f RegistryLogin> {
+    file.auths.as_ref()?.get(name_docker_key(image))
+}
+
+fn find_inline_login(
+    file: &RegistryAuthFile,
+    engine: ContainerEngine,
+    image: &str,
+) -> Option<DockerCredentials> {
     let repository = full_repository(image);
-    let covers = |name: &str| {
+    let covers = |name: &String| {
         repository.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    let entries = file.auths.iter().filter_map(|(key, entry)| {
-        let name = normalize_key(key);
-        // An entry whose secrets are stored by a credential helper is empty.
-        let credentials = read_login(entry)?;
-        covers(&name).then_some((name.len(), credentials))
+    // An entry whose secrets are stored by a credential helper is empty.
+    let logins = || file.list_entries().filter_map(|(key, entry)| Some((key, read_login(entry)?)));
+    let ranked = logins().filter_map(|(key, login)| {
+        let (.., is_url) = split_key(key);
+        Some(((normalize_key(key).filter(covers)?.len(), !is_url), login))
     });
-    let (_, credentials) = entries.max_by_key(|(length, _)| *length)?;
-    Some(DockerCredentials { serveraddress: Some(image_registry(image).to_owned()), ..credentials })
+    let most_specific = ranked.max_by_key(|(rank, _)| *rank).map(|(_, login)| login);
+    let login = match engine {
+        ContainerEngine::Docker => {
+            // Docker's last resort is any entry of the host, whatever its path.
+            let of_host = logins().find(|(key, _)| split_key(key).0 == name_docker_key(image));
+            let exact = find_docker_entry(file, image).and_then(read_login);
+            exact.or(most_specific).or(of_host.map(|(_, login)| login))
+        }
+        ContainerEngine::Podman => most_specific,
+    };
+    Some(address_login(login?, engine, image))
+}
+
+/// Docker's containerd store sends a login only to the server that it names.
+fn address_login(login: DockerCredentials, engine: ContainerEngine, image: &str) -> DockerCredentials {
+    let server = match engine {
+        ContainerEngine::Docker => name_docker_key(image),
+        ContainerEngine::Podman => image_registry(image),
+    };
+    DockerCredentials { serveraddress: Some(server.to_owned()), ..login }
 }
 
 fn read_login(entry: &RegistryLogin) -> Option<DockerCredentials> {
+    let given = |text: Option<&str>| text.filter(|text| !text.is_empty()).map(str::to_owned);
     let plain = String::from_utf8(STANDARD.decode(entry.auth.as_deref().unwrap_or_default()).ok()?).ok()?;
-    let (user, password) = plain.split_once(':').unwrap_or_default();
-    let given = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
+    let (user, password) = match plain.split_once(':') {
+        Some((user, password)) => (Some(user), Some(password.trim_matches('\0'))),
+        None => (entry.username.as_deref(), entry.password.as_deref()),
+    };
     let found = DockerCredentials {
         username: given(user),
-        password: given(password.trim_end_matches('\0')),
-        identitytoken: entry.identitytoken.clone().filter(|token| !token.is_empty()),
+        password: given(password),
+        identitytoken: given(entry.identitytoken.as_deref()),
+        registrytoken: given(entry.registrytoken.as_deref()),
         ..DockerCredentials::default()
     };
-    (found.username.is_some() || found.identitytoken.is_some()).then_some(found)
+    (found.username.is_some() || found.identitytoken.is_some() || found.registrytoken.is_some())
+        .then_some(found)
 }
 
 /// Re-encodes a request's credentials as URL-safe base64, which engines expect. The client library writes standard
@@ -181,29 +270,32 @@ mod tests {
     use super::*;
 
     fn parse_credentials(text: &str, image: &str) -> Option<DockerCredentials> {
-        find_inline_login(&parse_file(text).ok()?, image)
+        find_inline_login(&parse_file(text).ok()?, ContainerEngine::Docker, image)
     }
 
-    fn users(entries: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> {
+    fn users(engine: ContainerEngine, entries: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> + use<> {
         let auths: serde_json::Map<String, serde_json::Value> = entries
             .iter()
             .map(|(key, login)| ((*key).to_owned(), serde_json::json!({"auth": STANDARD.encode(login)})))
             .collect();
         let text = serde_json::json!({"auths": auths}).to_string();
         move |image| {
-            let found = parse_credentials(&text, image)?;
+            let found = find_inline_login(&parse_file(&text).ok()?, engine, image)?;
             Some(format!("{}:{}", found.username?, found.password?))
         }
     }
 
     #[test]
     fn the_entry_of_the_images_registry_is_taken() {
-        let user = users(&[
-            ("https://index.docker.io/v1/", "hub:a"),
-            ("here:5000", "me:p:w"),
-            ("here:5000/team", "team:t"),
-            ("https://old.example/v2/", "old:o"),
-        ]);
+        let user = users(
+            ContainerEngine::Podman,
+            &[
+                ("https://index.docker.io/v1/", "hub:a"),
+                ("here:5000", "me:p:w"),
+                ("here:5000/team", "team:t"),
+                ("https://old.example/v2/", "old:o"),
+            ],
+        );
         let pair = |pair: &str| Some(pair.to_owned());
         for image in
             ["busybox:1", "docker.io/library/busybox", "registry-1.docker.io/a/b@sha256:0", "there/x.y:1"]
@@ -220,13 +312,16 @@ mod tests {
 
     #[test]
     fn the_longest_part_of_the_name_wins_whatever_it_is_called() {
-        let user = users(&[
-            ("quay.io", "all:1"),
-            ("quay.io/vendor", "vendor:1"),
-            ("quay.io/vendor/v1/image", "image:1"),
-            ("docker.io/shop", "shop:1"),
-            ("docker.io", "hub:1"),
-        ]);
+        let user = users(
+            ContainerEngine::Podman,
+            &[
+                ("quay.io", "all:1"),
+                ("quay.io/vendor", "vendor:1"),
+                ("quay.io/vendor/v1/image", "image:1"),
+                ("docker.io/shop", "shop:1"),
+                ("docker.io", "hub:1"),
+            ],
+        );
         for (image, expected) in [
             ("quay.io/other/image:2", "all:1"),
             ("quay.io/victor/image", "all:1"),
@@ -238,6 +333,50 @@ mod tests {
         ] {
             assert_eq!(user(image).as_deref(), Some(expected), "{image}");
         }
+    }
+
+    #[test]
+    fn docker_gets_the_entry_that_docker_pull_would_send() {
+        let entries = [
+            ("https://index.docker.io/v1/", "hub:1"),
+            ("https://index.docker.io/v1/access-token", "access:1"),
+            ("https://index.docker.io/v1/refresh-token", "refresh:1"),
+            ("registry-1.docker.io", "direct:1"),
+            ("a.example", "new:1"),
+            ("a.example/team", "team:1"),
+            ("https://a.example/v1/", "old:1"),
+            ("b.example/team", "only:1"),
+        ];
+        let user = users(ContainerEngine::Docker, &entries);
+        for (image, expected) in [
+            ("ann/shop", "hub:1"),
+            ("index.docker.io/ann/shop", "hub:1"),
+            ("registry-1.docker.io/ann/shop", "direct:1"),
+            ("a.example/team/shop", "new:1"),
+            ("b.example/other/shop", "only:1"),
+        ] {
+            assert_eq!(user(image).as_deref(), Some(expected), "{image}");
+        }
+        assert_eq!(user("a.example:5000/shop"), None);
+        for engine in [ContainerEngine::Docker, ContainerEngine::Podman] {
+            assert_eq!(users(engine, &entries[..3])("ann/shop").as_deref(), Some("hub:1"));
+            assert_eq!(users(engine, &entries[1..3])("ann/shop"), None);
+        }
+        let text = r#"{"auths": {"a.example": {"username": "ann", "password": "p"}}}"#;
+        assert_eq!(parse_credentials(text, "a.example/shop").unwrap().password.as_deref(), Some("p"));
+    }
+
+    #[test]
+    fn docker_gets_the_helper_that_docker_pull_would_ask() {
+        let text = r#"{"auths": {"a.example": {}, "https://a.example": {}}, "credsStore": "store",
+            "credHelpers": {"b.example": "own", "c.example": "", "docker.io": "of-podman"}}"#;
+        let file = parse_file(text).unwrap();
+        let find = |image| find_helper(&file, ContainerEngine::Docker, image);
+        assert_eq!(find("a.example/shop"), Some(("store", "a.example")));
+        assert_eq!(find("b.example/shop"), Some(("own", "b.example")));
+        assert_eq!(find("c.example/shop"), None);
+        assert_eq!(find("ann/shop"), Some(("store", DOCKER_HUB_SERVER)));
+        assert_eq!(find_helper(&file, ContainerEngine::Podman, "ann/shop"), Some(("of-podman", "docker.io")));
     }
 
     #[test]

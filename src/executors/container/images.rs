@@ -263,8 +263,9 @@ impl ContainerShared {
             Some(sources) => sources.read_logins().await,
             None => Ok(None),
         };
-        let of_cluster =
-            secret.and_then(|text| text.map(|text| credentials::find_in_secret(&text, name)).transpose());
+        let of_cluster = secret.and_then(|text| {
+            text.map(|text| credentials::find_in_secret(&text, self.engine, name)).transpose()
+        });
         let problem = match of_cluster {
             Ok(Some(Some(login))) => return Ok(login),
             Ok(Some(None)) => Some(format!("the secret {LOGINS_SECRET} has none for this registry")),
@@ -274,7 +275,7 @@ impl ContainerShared {
         if logins == RegistryLogins::OfCluster {
             return Err(problem.unwrap_or_else(|| format!("there is no secret {LOGINS_SECRET}")));
         }
-        let own = credentials::find_credentials(&self.access.credential_files, name).await;
+        let own = credentials::find_credentials(&self.access.credential_files, self.engine, name).await;
         own.map_err(|why| match problem {
             Some(problem) => format!("{problem}, and {why}"),
             None => why,

@@ -36,6 +36,12 @@ struct TagLookup {
     is_refresh: bool,
 }
 
+struct ResolvedTag {
+    pin: ImagePin,
+    /// Why a refresh has not taken the registry's image, where an operator may expect that.
+    note: Option<String>,
+}
+
 enum PinSource {
     Keep(Option<ImagePin>),
     Resolve(TagLookup),
@@ -68,7 +74,10 @@ pub(crate) async fn pin_images(
     let resolutions: Vec<_> = lookups.iter().map(|lookup| resolve_tag(context, lookup)).collect();
     let outcomes = join_all(resolutions).await;
     for (lookup, outcome) in lookups.iter().zip(&outcomes) {
-        notes.extend(outcome.as_ref().err().map(|why| describe_failure(lookup, why)));
+        notes.extend(match outcome {
+            Ok(resolved) => resolved.note.clone(),
+            Err(why) => Some(describe_failure(lookup, why)),
+        });
     }
     let mut kept = Vec::new();
     for (spec, source) in specs.iter_mut().zip(sources) {
@@ -79,7 +88,7 @@ pub(crate) async fn pin_images(
             }
             PinSource::Resolve(lookup) => {
                 let at = lookups.iter().position(|known| *known == lookup);
-                let found = at.and_then(|at| outcomes[at].clone().ok());
+                let found = at.and_then(|at| Some(outcomes[at].as_ref().ok()?.pin.clone()));
                 // The record of an unchanged image stays as it is, since any change to it replaces the instances.
                 let is_new =
                     |pin: &ImagePin| lookup.recorded.as_ref().is_none_or(|old| !old.is_same_image(pin));
@@ -130,7 +139,7 @@ fn choose_source(state: &State, file: &[Arc<ServiceSpec>], spec: &ServiceSpec, p
     PinSource::Resolve(TagLookup { image, recorded, runs_on, is_refresh })
 }
 
-async fn resolve_tag(context: &NodeContext, lookup: &TagLookup) -> Result<ImagePin, String> {
+async fn resolve_tag(context: &NodeContext, lookup: &TagLookup) -> Result<ResolvedTag, String> {
     let image = &lookup.image;
     let mut engines = survey_engines(context, image).await.engines;
     if engines.is_empty() {
@@ -138,7 +147,8 @@ async fn resolve_tag(context: &NodeContext, lookup: &TagLookup) -> Result<ImageP
     }
     drop_unconfirmed_digests(context, image, &mut engines).await;
     if let Some(held) = choose_held_image(context.node_id(), lookup, &engines) {
-        return Ok(pin_held_image(context, &engines, image, held).await);
+        let pin = pin_held_image(context, &engines, image, held).await;
+        return Ok(ResolvedTag { pin, note: note_kept_build(lookup, held) });
     }
     if image.pull == PullPolicy::Never {
         return Err("no node has it, and pull is never".to_owned());
@@ -151,7 +161,7 @@ async fn resolve_tag(context: &NodeContext, lookup: &TagLookup) -> Result<ImageP
         );
     }
     let why = match pin_from_registry(context, &engines, image).await {
-        Ok(pin) => return Ok(pin),
+        Ok(pin) => return Ok(ResolvedTag { pin, note: None }),
         Err(why) => why,
     };
     let Some(held) = find_newest(&engines, |_| true) else { return Err(why) };
@@ -166,7 +176,37 @@ async fn resolve_tag(context: &NodeContext, lookup: &TagLookup) -> Result<ImageP
             return Err(why);
         }
     }
-    Ok(ImagePin { digest: held.digest.clone(), id: Some(held.id.clone()), is_pullable: false })
+    let pin = ImagePin { digest: held.digest.clone(), id: Some(held.id.clone()), is_pullable: false };
+    let note = lookup.is_refresh.then(|| {
+        let (name, short) = (&image.name, pin.format_short());
+        format!("{name} is {short}, the newest image on a node, because the tag cannot be resolved: {why}")
+    });
+    Ok(ResolvedTag { pin, note })
+}
+
+/// Docker's containerd store and Podman do not tell a build from a pulled image that its registry has dropped since.
+/// An operator who has just built another image needs no note.
+fn note_kept_build(lookup: &TagLookup, held: &HeldImage) -> Option<String> {
+    let is_unexpected = match &lookup.recorded {
+        Some(recorded) => recorded.id.as_ref() == Some(&held.id),
+        None => held.has_unproven_digest,
+    };
+    let image = &lookup.image;
+    (is_unexpected && lookup.is_refresh && held.digest.is_none() && may_be_in_registry(image)).then(|| {
+        let (name, engine) = (&image.name, image.engine.executor_kind());
+        let why = match held.has_unproven_digest {
+            true => "no registry confirms the image on the node, which therefore counts as a build",
+            false => "its image was built on a node",
+        };
+        format!(
+            "{name} was not pulled, because {why}; to change to a registry's image, run `{engine} pull {name}` there and deploy with --pull again"
+        )
+    })
+}
+
+/// Podman and a deploy put their builds under `localhost/`.
+fn may_be_in_registry(image: &WantedImage) -> bool {
+    image.pull != PullPolicy::Never && !image.name.starts_with("localhost/")
 }
 
 /// Afterwards, an image has a digest only if a registry has it. If a registry is merely down, its image counts as built
@@ -198,8 +238,7 @@ async fn confirm_digest(
     image: &WantedImage,
     digest: String,
 ) -> Option<String> {
-    // Podman puts its builds under `localhost/`.
-    if image.pull == PullPolicy::Never || image.name.starts_with("localhost/") {
+    if !may_be_in_registry(image) {
         return None;
     }
     let pin = ImagePin { digest: Some(digest.clone()), ..ImagePin::default() };
@@ -232,9 +271,8 @@ fn choose_held_image<'a>(
     let newest = find_newest(engines, |_| true).filter(is_built);
     match &lookup.recorded {
         Some(pin) if pin.digest.is_none() => own.or(built).filter(is_built).or(newest),
-        // Release 0.11 has recorded the builds of the containerd store with their ID as a digest.
-        Some(pin) if pin.digest == pin.id && !pin.is_pullable => newest,
         None if lookup.image.pull != PullPolicy::Always => own.or(built).filter(is_built),
+        // The recorded image came from a registry, even if that no longer has it.
         Some(_) | None => None,
     }
 }

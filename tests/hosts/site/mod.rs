@@ -14,6 +14,7 @@ mod incidents;
 mod judge;
 mod laptop;
 mod outcome;
+mod registry;
 mod releases;
 mod rented;
 mod scripted;
