@@ -59,6 +59,7 @@ mod records;
 mod relations;
 mod release_mounts;
 mod release_rollback;
+mod release_variables;
 mod releases;
 mod restores;
 mod rollback_secrets;

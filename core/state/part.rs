@@ -192,6 +192,7 @@ impl PartSource {
             lost_data: whole.lost_data.select(data.keys()),
             holds: whole.holds.select(services.keys()),
             primaries: whole.primaries.select(services.keys()),
+            releases: whole.select_releases(&services),
             scope: Some(scope.clone()),
             services,
             operations,

@@ -23,12 +23,13 @@ x-server: &server
 services:
   migrate:
     <<: *app
-    command: sh -c 'echo $$RELEASE >> /data/steps; test $$RELEASE != failing'
+    command: sh -c 'echo $$RELEASE $$QUORATE_RELEASE >> /data/steps; test $$RELEASE != failing'
   web:
     <<: [*app, *server]
     command: sh -c 'test $$RELEASE != crashing && echo $$RELEASE > /release && exec sleep 1000'
   worker:
     <<: [*app, *server]
+    environment: {RELEASE: NAME, QUORATE_RELEASE: own}
     command: sh -c 'echo $$RELEASE > /release; exec sleep 1000'
 volumes: {files: }
 ";
@@ -73,7 +74,20 @@ fn a_bad_release_leaves_the_last_one_running_and_a_rollback_runs_no_step() {
     cluster.expect_text("rollback shop --wait", "shop");
     let [web, _] = await_release(&cluster, "second");
     let steps = fs::read_to_string(format!("{web}/data/steps")).unwrap();
-    assert_eq!(steps, "first\nsecond\ncrashing\nfailing\nthird\n");
+    assert_eq!(steps, "first 1\nsecond 2\ncrashing 3\nfailing 4\nthird 5\n");
+    cluster.done(0, &["settings", "set", "exec.allow=admin"]);
+    for (options, words) in [
+        ("shop-web", "6"),
+        ("--new shop-web", "6"),
+        ("--new --release 5 shop-web", "5"),
+        ("shop-worker", "own"),
+    ] {
+        let said = cluster.expect_text(&format!("exec {options} -- busybox env"), "QUORATE_RELEASE");
+        assert!(
+            said.split_whitespace().any(|it| it == format!("QUORATE_RELEASE={words}")),
+            "{options}: {said}"
+        );
+    }
 
     cluster.done(0, &["stop", "shop", "--wait"]);
     await_networks_removed(&cluster);

@@ -162,6 +162,10 @@ const CLIENT_VARIABLES: [&str; 8] = [
     "QUORATE_DATA_DIR",
 ];
 
+/// The number of the release to which an instance belongs. A file may set this variable and the next one itself.
+pub const RELEASE_VARIABLE: &str = "QUORATE_RELEASE";
+pub const COMMIT_VARIABLE: &str = "QUORATE_COMMIT";
+
 /// Refuses a name that a variable may not have here.
 pub(super) fn check_variable_name(name: &str, allowed: VariableNames) -> Result<(), String> {
     let possible = !name.is_empty()
@@ -178,7 +182,8 @@ pub(super) fn check_variable_name(name: &str, allowed: VariableNames) -> Result<
             quote_shortened(name)
         ));
     }
-    if name.starts_with("QUORATE_") && !CLIENT_VARIABLES.contains(&name) {
+    let is_free = CLIENT_VARIABLES.contains(&name) || [RELEASE_VARIABLE, COMMIT_VARIABLE].contains(&name);
+    if name.starts_with("QUORATE_") && !is_free {
         return Err(format!(
             "{name:.64} is a reserved name: the prefix QUORATE_ is kept for variables that the node itself sets"
         ));

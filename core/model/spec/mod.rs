@@ -123,7 +123,9 @@ pub use crate::data::MaxLoss;
 pub use crate::document::{DocumentError as SpecError, DocumentErrors as SpecErrors, KeyDoc, decode_text};
 pub use crate::spec::canonical::{FieldChange, diff_services};
 pub(crate) use crate::spec::field_values::PRIORITY_NAMES;
-pub use crate::spec::field_values::{MAX_REPLICAS, parse_signal, signal_name};
+pub use crate::spec::field_values::{
+    COMMIT_VARIABLE, MAX_REPLICAS, RELEASE_VARIABLE, parse_signal, signal_name,
+};
 
 /// A service's priority decides what an isolated node does with its instances, and which instances are preempted.
 /// Ordered from least to most important.

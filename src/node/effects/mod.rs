@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_formats::spec::RunDigest;
 use quorate_host::lock::lock;
 use quorate_host::ports::ExecutorError;
 use quorate_host::system::wall_now;
-use quorate_model::effect::Effect;
+use quorate_model::effect::{Effect, StartInstance};
 use quorate_model::ids::SlotId;
 use quorate_model::units::Millis;
-use quorate_state::FrontHandover;
+use quorate_state::{FrontHandover, State};
 use quorate_view::effect_span;
 
 use crate::context::NodeContext;
@@ -137,6 +138,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             };
             let start = private_ports::bind_private_ports(context, start);
             let start = member_hosts::add_to_start(&context.applied_state(), context.node_id(), start);
+            let start = add_release_variables(&context.applied_state(), start);
             let started = instances()?.start_instance(start).await;
             if let (Some(operation), Ok(())) = (state_from, &started) {
                 live_migration::report_pause(&context.local_work, &context.wakeups, operation);
@@ -189,6 +191,17 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             Ok(())
         }
     }
+}
+
+/// Comes after the files of variables were read, so that a service's own value wins wherever it is set.
+fn add_release_variables(state: &State, start: StartInstance) -> StartInstance {
+    let mut variables = state.list_release_variables(&start.id.slot.service, start.version);
+    variables
+        .retain(|(name, _)| start.spec.workload.environment().is_some_and(|own| !own.contains_key(name)));
+    if variables.is_empty() {
+        return start;
+    }
+    StartInstance { spec: Arc::new(start.spec.with_variables(variables)), ..start }
 }
 
 /// Returns how long this slot's instance may still get calls from clients that found it in the catalogue.

@@ -12,9 +12,9 @@ use quorate_model::observation::{
     Health, InstanceNote, InstancePhase, SupplyReport, SupplyStage, Unavailable,
 };
 use quorate_model::spec::{ExecutorKind, OnFailure, ServiceSpec, SpecDefaults, Workload, parse_services};
-use quorate_state::command::{AssetChange, Command, ReleaseOrder, SeparatedVersion};
+use quorate_state::command::{AssetChange, Command, OneOffOrder, ReleaseOrder, SeparatedVersion};
 use quorate_state::plan_report::ChoiceAction;
-use quorate_state::{FormSecret, ReferringForm, ReleaseFate, Reply, State, codec};
+use quorate_state::{FormSecret, PartSource, ReferringForm, ReleaseFate, Reply, State, codec};
 
 use crate::ended_runs::ends;
 use crate::world::{World, node, slot};
@@ -533,4 +533,49 @@ fn a_rollback_keeps_todays_secret_file_under_another_name() {
     }
     carry_out(&mut world, rollback(None));
     assert_eq!(list_configs(&world), ["shop-new@1"]);
+}
+
+/// The values of the release variables for each claim, which an agent has to find in its part too.
+fn list_release_values(world: &World) -> String {
+    let state = &world.state;
+    let source = PartSource::new(Arc::new(state.clone()));
+    let claims = state.services.keys().flat_map(|name| state.claims_of(name));
+    let values = claims.map(|(slot, claim)| {
+        let variables = state.list_release_variables(&slot.service, claim.version);
+        let part = source.cut_part(&claim.node, &Arc::default());
+        assert_eq!(part.list_release_variables(&slot.service, claim.version), variables);
+        format!(
+            "{}={}",
+            slot.service,
+            Vec::from_iter(variables.into_iter().map(|(_, value)| value)).join("@")
+        )
+    });
+    Vec::from_iter(values).join(" ")
+}
+
+#[test]
+fn each_start_gets_the_release_and_the_commit_of_its_own_version() {
+    let with_commit = |images, commit: &str| {
+        let Command::DeployRelease { specs, mut order } = release(images) else { unreachable!() };
+        order.commit = Some(commit.to_owned());
+        Command::DeployRelease { specs, order }
+    };
+    let mut world = with_release(FIRST);
+    carry_out(&mut world, with_commit(SECOND, "b"));
+    assert_eq!(list_release_values(&world), "db=1 migrate=2@b web=1 worker=1");
+    end_migration(&mut world, 0);
+    assert_eq!(list_release_values(&world), "db=2@b web=2@b worker=2@b");
+    let third = "db:1 migrate:3 web:3 worker:3";
+    carry_out(&mut world, with_commit(third, "c"));
+    end_migration(&mut world, 1);
+    assert_eq!(list_release_values(&world), "db=2@b web=2@b worker=2@b");
+    carry_out(&mut world, with_commit(third, "d"));
+    end_migration(&mut world, 0);
+    carry_out(&mut world, rollback(None));
+    assert_eq!(list_release_values(&world), "db=5@b web=5@b worker=5@b");
+    for (session_key, release) in [(1, None), (2, Some(4))] {
+        let order = OneOffOrder { service: slot("web/0").service, release, command: Vec::new(), session_key };
+        carry_out(&mut world, Command::StartOneOff(order.into()));
+    }
+    assert_eq!(list_release_values(&world), "db=5@b web=5@b web.exec-1=5@b web.exec-2=4@d worker=5@b");
 }

@@ -57,6 +57,7 @@ def start_host(host: int) -> None:
         return
     assert ("io.containerd.snapshotter" in type_on(host, "docker info")) == (STORES[host] == "containerd")
     type_on(host, f"command -v quorate || dpkg -i quorate_*.deb; {AS_FROM_SHELL} quorate init; mkdir -p ~/.docker")
+    type_on(host, "quorate settings set exec.allow=admin")
 
 
 class Shop:
