@@ -95,4 +95,9 @@ impl WaitingView {
     pub fn fits_nowhere(&self) -> bool {
         self.kind == "no_node_fits"
     }
+
+    /// True if the wait is for an engine that does not answer.
+    pub fn awaits_engine(&self) -> bool {
+        self.tag.as_deref() == Some("awaits_engine")
+    }
 }

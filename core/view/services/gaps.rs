@@ -49,7 +49,7 @@ pub(crate) fn find_gaps(
         }
         if !healthy.is_empty() && crate::nodes::drains::find_pausing_node(ctx, &slot).is_some() {
             gaps.paused.push(slot);
-        } else if is_due_to_release(ctx, &slot) {
+        } else if is_due_to_release(ctx, &slot) || is_step_awaiting_engine(ctx, &slot, service) {
             gaps.planned.push(slot);
         } else {
             classify_gap(ctx, slot, service, &mut gaps);
@@ -78,6 +78,17 @@ fn is_due_to_release(ctx: &ViewContext<'_>, slot: &SlotId) -> bool {
             && ctx.current_slot_waits(slot).iter().any(|it| matches!(it.cause, WaitCause::Relation { .. }))
     };
     (change.is_step || is_new) && (ctx.state.awaits_release_turn(&slot.service) || follows_step())
+}
+
+/// True if a step waits for its engine, to start or to learn how it ended. The engine has an alert of its own, and the
+/// earlier release still serves.
+fn is_step_awaiting_engine(ctx: &ViewContext<'_>, slot: &SlotId, service: &ServiceRecord) -> bool {
+    let Some(claim) = ctx.state.slots.get(slot).and_then(|record| record.claims.last()) else { return false };
+    let kind = service.spec.workload.executor_kind();
+    ctx.state.find_member_change(&slot.service).is_some_and(|(_, candidate, _)| !candidate.earlier.is_empty())
+        && ctx.state.is_running_step(slot, claim)
+        && !ctx.is_gone(claim)
+        && ctx.last_report(&claim.node).is_some_and(|it| it.report.explain_unavailable(kind).is_some())
 }
 
 fn classify_gap(ctx: &ViewContext<'_>, slot: SlotId, service: &ServiceRecord, gaps: &mut ServiceGaps) {

@@ -162,7 +162,7 @@ impl ReleaseFollower<'_> {
             self.line.show("placing the new instances", &pending);
             return Ok(ServiceProgress::Doing(pending));
         }
-        self.show_stage(&list, &pending);
+        self.show_stage(&view, &list, &pending);
         if let Some(advice) = advice.filter(|_| !self.has_advised) {
             self.has_advised = true;
             self.line.print_lasting(&advice);
@@ -170,9 +170,14 @@ impl ReleaseFollower<'_> {
         Ok(ServiceProgress::Doing(pending))
     }
 
-    fn show_stage(&mut self, list: &ListReleasesResponse, pending: &str) {
+    fn show_stage(&mut self, view: &ClusterView, list: &ListReleasesResponse, pending: &str) {
         let candidate = list.candidate.as_ref();
-        if let Some(step) = candidate.and_then(|it| it.running_step.as_ref()) {
+        let mut waits =
+            view.instances.values().flat_map(|it| it.waiting.iter().map(move |wait| (&it.slot, wait)));
+        if let Some((slot, wait)) = waits.find(|(_, wait)| wait.awaits_engine()) {
+            let text = format!("{slot}: {}", wait.reason);
+            self.line.show(&text, &text);
+        } else if let Some(step) = candidate.and_then(|it| it.running_step.as_ref()) {
             let text = format!("the step {} is running", shorten_member(&list.project, step));
             self.line.show(&text, &text);
         } else if candidate.is_some_and(|it| !it.is_prepared) {
