@@ -573,9 +573,12 @@ fn each_start_gets_the_release_and_the_commit_of_its_own_version() {
     end_migration(&mut world, 0);
     carry_out(&mut world, rollback(None));
     assert_eq!(list_release_values(&world), "db=5@b web=5@b worker=5@b");
-    for (session_key, release) in [(1, None), (2, Some(4))] {
+    for (session_key, release, expected) in [(1, None, ["5", "b"]), (2, Some(4), ["4", "d"])] {
         let order = OneOffOrder { service: slot("web/0").service, release, command: Vec::new(), session_key };
-        carry_out(&mut world, Command::StartOneOff(order.into()));
+        world.ask(Command::StartOneOff(order.into()));
+        let name = format!("web.exec-{session_key}").parse().unwrap();
+        let variables =
+            world.state.list_release_variables(&name, world.state.services.get(&name).unwrap().version);
+        assert_eq!(Vec::from_iter(variables.iter().map(|(_, value)| value)), expected);
     }
-    assert_eq!(list_release_values(&world), "db=5@b web=5@b web.exec-1=5@b web.exec-2=4@d worker=5@b");
 }
