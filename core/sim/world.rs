@@ -90,6 +90,7 @@ impl SimWorld {
             judges_choices: false,
             is_site: options.site,
             has_releases: options.site && seed >= super::sites::FIRST_RELEASE_SEED,
+            has_real_waits: false,
             last_commit_us: 0,
             transcript_hash: 0,
             older_release: setup.older_release,

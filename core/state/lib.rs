@@ -98,7 +98,7 @@ pub use delegated::delegated_name;
 pub use deploy_turns::{DeployTurnVerdict, ReleaseAhead};
 pub use file_canary::FileTurn;
 pub use former_services::ReportedData;
-pub use front_stops::FrontHandover;
+pub use front_stops::{Callers, FrontHandover, Linger};
 pub use operator_access::OperatorDenial;
 pub use part::PartSource;
 pub use part_update::PartUpdate;

@@ -1,6 +1,7 @@
 //! Decides how a release replaces each service, and whether a failure takes the service back.
 
 use quorate_model::spec::{OnFailure, RestartWhen};
+use quorate_model::units::Millis;
 
 use super::project::ComposeProject;
 use super::published_ports::list_published_ports;
@@ -18,13 +19,24 @@ pub(super) fn write_updates(project: &ComposeProject<'_>, services: &mut [Compos
         if let Some(config) = service.update.take().or_else(|| has_data.then(UpdateConfig::default)) {
             write_update(project, service, &config);
         }
-        // The node's longer default stands in for a check. A node waits for the first answer of a container that
-        // overlaps and has a host name.
-        let draft = &mut service.draft;
-        if draft.has("health.exec") || (draft.has("update.order") && draft.has("labels.host")) {
-            draft.set_text("health.min_uptime", "1s");
+        if let Some(uptime) = choose_min_uptime(project, service) {
+            service.draft.set_text("health.min_uptime", uptime);
         }
     }
+}
+
+/// Returns `None` if only its uptime shows that the container works. The node's longer default then stands in for a check.
+fn choose_min_uptime(project: &ComposeProject<'_>, service: &ComposeService) -> Option<&'static str> {
+    let draft = &service.draft;
+    let is_routed = draft.has("labels.host");
+    // A node waits for the first answer of a container that overlaps and has a host name.
+    if !(draft.has("health.exec") || (draft.has("update.order") && is_routed)) {
+        return None;
+    }
+    // An unchanged file must not make a release.
+    let deployed = project.find_deployed(&service.name).and_then(|spec| spec.health.min_uptime);
+    // A check may pass before the program has loaded, but a node also waits until a routed port is open.
+    Some(if is_routed && deployed != Some(Millis(1_000)) { "500ms" } else { "1s" })
 }
 
 fn writes_data(service: &ComposeService) -> bool {

@@ -40,7 +40,7 @@ fn start_first_makes_a_server_that_overlaps_even_on_a_volume() {
     let update = app.update.unwrap();
     assert!(app.overlaps);
     assert_eq!((update.canary, update.healthy_for, update.on_failure), (0, Millis(0), None));
-    assert_eq!(app.health.min_uptime, Some(Millis(1_000)));
+    assert_eq!(app.health.min_uptime, Some(Millis(500)));
 }
 
 #[test]

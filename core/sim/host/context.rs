@@ -69,6 +69,8 @@ pub(crate) struct SimContext {
     pub(crate) is_site: bool,
     /// True in the sites that deploy by releases. Only their nodes report on images.
     pub(crate) has_releases: bool,
+    /// If true, instances linger and wait for their minimum uptime as their specs say. Drawn worlds are too short for that.
+    pub(crate) has_real_waits: bool,
     pub(crate) last_commit_us: u64,
     pub(crate) transcript_hash: u64,
     /// The release to which a downgrade goes back.

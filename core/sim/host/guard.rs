@@ -241,8 +241,9 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
         ctx.log_event(&host.name, format_args!("does not start {slot}: its folder has another mark"));
         return mark_start_failed(host, slot, now, "its state folder does not hold its data");
     }
-    let ready_ms =
-        behaviour.min_uptime_ms.max(if spec.health.check.is_some() { behaviour.ready_ms } else { 0 });
+    let uptime = spec.health.min_uptime.unwrap_or(quorate_model::spec::DEFAULT_MIN_UPTIME);
+    let uptime_ms = if ctx.has_real_waits { uptime.0 } else { behaviour.min_uptime_ms };
+    let ready_ms = uptime_ms.max(if spec.health.check.is_some() { behaviour.ready_ms } else { 0 });
     let is_bad = is_bad_version(&spec) || flaw == Some(ImageFlaw::Crashes);
     if is_bad {
         ctx.schedule_after(30_000, SimEvent::EndProcess { host: host.index, serial, kind: ExitKind::Failed });

@@ -12,8 +12,8 @@ use quorate_model::observation::{
 };
 use quorate_model::units::{BootMs, Millis};
 use quorate_reconcile::{reconcile, withhold_starts};
-use quorate_state::Answer;
 use quorate_state::command::{Actor, Command, Proposal};
+use quorate_state::{Answer, Callers};
 
 use crate::host::context::SimContext;
 use crate::host::messages::{
@@ -266,11 +266,25 @@ impl SimNode {
         self.tend_database(host, ctx);
     }
 
+    /// Nobody calls a simulated instance, and only one with a port listens.
+    fn is_lingering(&mut self, host: &SimHost, slot: &SlotId, now: BootMs) -> bool {
+        let Some(service) = self.state.services.get(&slot.service) else { return false };
+        let Some((_, claim)) = self.state.claims_on_node(&host.name).find(|(other, _)| *other == slot) else {
+            return false;
+        };
+        let elapsed = now.duration_since(*self.lingering_since.entry(claim.token).or_insert(now));
+        let callers =
+            service.spec.find_offered_port().map_or(Callers::Impossible, |_| Callers::AbsentFor(elapsed));
+        self.needs_reconcile = true;
+        elapsed < self.state.find_linger(service, claim.version).choose_time(callers)
+    }
+
     fn run_effect(&mut self, host: &mut SimHost, ctx: &mut SimContext, effect: Effect, now: BootMs) {
         match effect {
             Effect::Start(start)
                 if start.spec.state.dir.is_some() && self.has_reverted_data(host, ctx, &start.id.slot) => {}
             Effect::Start(start) => ctx.call_guard(host, GuardCall::Start(start)),
+            Effect::Stop(stop) if ctx.has_real_waits && self.is_lingering(host, &stop.slot, now) => {}
             Effect::Stop(stop) => ctx.call_guard(host, GuardCall::Stop(stop)),
             Effect::OrderMember(order) => ctx.call_guard(host, GuardCall::OrderMember(order)),
             Effect::HoldPatience(version, table) => {

@@ -63,6 +63,8 @@ pub(crate) struct SimNode {
     pub(super) last_heartbeat: BootMs,
     pub(crate) needs_reconcile: bool,
     pub(super) last_reconcile: BootMs,
+    /// When each instance began to linger, by the token of its claim.
+    pub(super) lingering_since: BTreeMap<Token, BootMs>,
     pub(super) facts_sent_at: BootMs,
     /// True once a member of a later history was heard. The node then no longer takes part in any quorum.
     pub(crate) stands_aside: bool,
@@ -120,6 +122,7 @@ impl SimNode {
             last_heartbeat: now,
             needs_reconcile: true,
             last_reconcile: now,
+            lingering_since: BTreeMap::new(),
             facts_sent_at: BootMs(0),
             stands_aside: false,
             terms_held: 0,

@@ -13,6 +13,8 @@ mod release_tests;
 mod releases;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod wait_tests;
 
 use std::sync::Arc;
 

@@ -278,7 +278,9 @@ fn explain_instance(
         if let Some(linger) = linger.filter(|linger| {
             linger.0 > 0 && ctx.instance_report(slot, claim).is_some_and(InstanceReport::is_healthy)
         }) {
-            because.push(format!("it has left the catalogue, and keeps serving for {linger} (stop.linger)"));
+            because.push(format!(
+                "it has left the catalogue, and keeps serving for up to {linger} (stop.linger)"
+            ));
         }
     }
     let operation = claim.operation.map(|id| format!(" by operation {id}")).unwrap_or_default();

@@ -6,6 +6,7 @@ mod interfaces;
 mod namespace;
 mod netlink;
 mod probe;
+mod socket_use;
 pub mod tcp;
 
 pub use announce::Announcer;
@@ -18,3 +19,4 @@ pub use interfaces::{NetworkInterface, list_own_macs};
 pub use namespace::within_network;
 pub use netlink::call_netlink;
 pub use probe::ask_network;
+pub use socket_use::SocketUse;

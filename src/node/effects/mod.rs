@@ -4,6 +4,7 @@
 pub(super) mod fencing;
 pub(super) mod idle_slots;
 pub(super) mod instance_logs;
+mod linger;
 mod member_hosts;
 mod restricted_start;
 
@@ -146,15 +147,11 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             started
         }
         Effect::Stop(stop) => {
-            // Delaying is safe: nothing relies on a stop before it is reported, and the guard's deadline still applies.
-            let linger = find_linger(context, &stop.slot);
-            if linger.0 > 0 {
-                tokio::time::sleep(Duration::from_millis(linger.0)).await;
-            }
+            let began = tokio::time::Instant::now();
+            linger::await_last_requests(context, &stop.slot).await;
             let handover = context.applied_state().find_front_handover(&stop.slot, context.node_id());
             if let Some(handover) = handover {
-                tokio::time::sleep(Duration::from_millis(FrontHandover::NOTICE.0.saturating_sub(linger.0)))
-                    .await;
+                tokio::time::sleep_until(began + Duration::from_millis(FrontHandover::NOTICE.0)).await;
                 local_work.front_ports.hold(&stop.slot, handover, Duration::from_millis(stop.grace.0)).await;
             }
             instances()?.stop_instance(stop).await
@@ -205,7 +202,7 @@ fn add_release_variables(state: &State, start: StartInstance) -> StartInstance {
 }
 
 /// Returns how long this slot's instance may still get calls from clients that found it in the catalogue.
-fn find_linger(context: &NodeContext, slot: &SlotId) -> Millis {
+fn find_linger(context: &NodeContext, slot: &SlotId, callers: quorate_state::Callers) -> Millis {
     let state = context.applied_state();
     let find = || {
         let claim = state
@@ -214,10 +211,7 @@ fn find_linger(context: &NodeContext, slot: &SlotId) -> Millis {
             .claims
             .iter()
             .find(|claim| claim.node == *context.node_id() && claim.stop.is_some())?;
-        let linger = Some(state.linger_time(state.services.get(&slot.service)?, claim.version))
-            .filter(|linger| linger.0 > 0)?;
-        let instance = context.local_work.instances.as_ref()?.list_slots().remove(slot)?.instance?;
-        (instance.id.token == claim.token && instance.is_healthy()).then_some(linger)
+        Some(state.find_linger(state.services.get(&slot.service)?, claim.version).choose_time(callers))
     };
     find().unwrap_or_default()
 }

@@ -18,7 +18,7 @@ from timing import Profile, add_engine_time, describe_spans, list_spans, measure
 from visitors import Browser, Visitors
 from witness import OWN_GROUP, read_proc
 
-MAX_OVERHEAD = 3.0
+MAX_OVERHEAD = 2.0
 # What the deploy of each bad release has to print. This also proves that it failed for the intended reason.
 SYMPTOMS = {
     Fault.CRASH: "this release crashes",
