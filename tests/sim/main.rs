@@ -107,6 +107,7 @@ scenarios! {
     rolling_restart
     rolling_shutdown
     rolling_upgrade
+    scaled_to_zero_in_a_full_group
     scaled_up_and_back
     segment_lost
     suspended_host

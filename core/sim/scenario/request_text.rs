@@ -1,5 +1,6 @@
 //! The requests of operators as text, such as `drain n2`.
 
+use quorate_model::group::GroupRules;
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
 use quorate_model::patience::IsolationDefault;
@@ -12,7 +13,7 @@ use crate::scenario::step_text::{LineError, node_name, parse_host, parse_number,
 const MAX_REPLICAS: u32 = 100;
 
 /// The text forms of requests.
-pub(super) const REQUEST_FORMS: [&str; 19] = [
+pub(super) const REQUEST_FORMS: [&str; 20] = [
     "deploy FILE",
     "scale SERVICE N",
     "restart SERVICE",
@@ -28,6 +29,7 @@ pub(super) const REQUEST_FORMS: [&str; 19] = [
     "cancel OPERATION",
     "set NAME VALUE",
     "put KEY VALUE",
+    "limit GROUP to N instances",
     "finish-upgrade",
     "state SLOT --use-copy NODE@GENERATION",
     "state SLOT --empty",
@@ -98,6 +100,11 @@ pub(super) fn parse_request(text: &str, hosts: usize) -> Result<Command, LineErr
             let value = value.as_bytes().to_vec();
             Command::KvPut { key, value, ttl: None, if_revision: None }
         }
+        ["limit", group, "to", count, "instances"] => {
+            let group = group.parse().map_err(|error| (format!("{error}"), "name a group".to_owned()))?;
+            let instances = Some(parse_number(count, 0, u64::from(MAX_REPLICAS))?);
+            Command::SetGroupRules { group, rules: GroupRules { instances, ..GroupRules::default() } }
+        }
         ["finish-upgrade"] => Command::RaiseLevel { to: FeatureLevel::NEWEST },
         _ => {
             let first = words.first().copied().unwrap_or_default();
@@ -144,6 +151,9 @@ pub(crate) fn describe_request(command: &Command) -> String {
             format!("set {}", changes.join(", "))
         }
         Command::KvPut { key, value, .. } => format!("put {} {}", text(key), text(value)),
+        Command::SetGroupRules { group, rules: GroupRules { instances: Some(count), .. } } => {
+            format!("limit {group} to {count} instances")
+        }
         Command::KvDelete { key, .. } => format!("remove {}", text(key)),
         other => format!("{other:?}"),
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_model::group::{GroupDemand, GroupRules};
 use quorate_model::ids::GroupName;
+use quorate_model::spec::ServiceSpec;
 
 use super::{CommandResult, EntryApplier, limits, refused};
 use crate::event::Event;
@@ -75,16 +76,31 @@ fn find_excess(before: &State, after: &State) -> Option<String> {
     let groups: BTreeSet<&GroupName> =
         changed.filter_map(|name| after.services.get(name)?.spec.group.as_ref()).collect();
     groups.into_iter().find_map(|group| {
-        let sum_up = |state: &State| {
-            let specs =
-                state.services.values().filter(|service| !service.deleting).map(|service| &*service.spec);
-            let members = specs.filter(|spec| spec.group.as_ref() == Some(group));
-            // A service that runs on every node counts once for each of its nodes.
-            GroupDemand::of_services(members.flat_map(|spec| {
-                std::iter::repeat_n(spec, state.node_slots.get(&spec.name).map_or(1, crate::NodeSlots::len))
-            }))
-        };
-        let excess = after.groups.get(group)?.describe_excess(sum_up(before), sum_up(after))?;
-        Some(format!("group {group} would exceed its quota of {excess}"))
+        let sum_up = |state: &State| GroupDemand::of_services(state.list_counted_specs(group));
+        after.describe_excess(group, sum_up(before), sum_up(after))
     })
+}
+
+impl State {
+    /// Why the quota of its group would refuse to scale this service from zero to one instance, if it would.
+    pub fn find_first_instance_excess(&self, spec: &ServiceSpec) -> Option<String> {
+        let group = spec.group.as_ref().filter(|group| self.groups.contains_key(*group))?;
+        let scaled = ServiceSpec { replicas: 1, ..spec.clone() };
+        let before = GroupDemand::of_services(self.list_counted_specs(group));
+        let after = GroupDemand::of_services(self.list_counted_specs(group).chain([&scaled]));
+        self.describe_excess(group, before, after)
+    }
+
+    /// A service that runs on every node counts once for each of its nodes.
+    fn list_counted_specs<'a>(&'a self, group: &'a GroupName) -> impl Iterator<Item = &'a ServiceSpec> {
+        let specs = self.services.values().filter(|service| !service.deleting).map(|service| &*service.spec);
+        specs.filter(move |spec| spec.group.as_ref() == Some(group)).flat_map(|spec| {
+            std::iter::repeat_n(spec, self.node_slots.get(&spec.name).map_or(1, crate::NodeSlots::len))
+        })
+    }
+
+    fn describe_excess(&self, group: &GroupName, before: GroupDemand, after: GroupDemand) -> Option<String> {
+        let excess = self.groups.get(group)?.describe_excess(before, after)?;
+        Some(format!("group {group} would exceed its quota of {excess}"))
+    }
 }

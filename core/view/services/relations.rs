@@ -78,6 +78,8 @@ impl crate::ServiceView {
 pub(crate) struct RelationRowTracker {
     referrers: RecordTable<ServiceName, BTreeSet<ServiceName>>,
     rebalancing: RecordTable<ServiceName, Revision>,
+    /// The hashes of the tables that decide whether a quota has room, while any group has rules.
+    quotas: Option<[u64; 3]>,
 }
 
 impl RelationRowTracker {
@@ -88,7 +90,14 @@ impl RelationRowTracker {
         changes.services.extend(named);
         changes.services.extend(state.referrers.changed_keys(&self.referrers).cloned());
         changes.services.extend(state.rebalancing.changed_keys(&self.rebalancing).cloned());
-        *self = Self { referrers: state.referrers.clone(), rebalancing: state.rebalancing.clone() };
+        let tables = [state.groups.hash(), state.services.hash(), state.node_slots.hash()];
+        let quotas = (!state.groups.is_empty()).then_some(tables);
+        if quotas != self.quotas {
+            // The row of a service without instances says whether its group has room for one.
+            let empty = state.services.iter().filter(|(_, service)| service.spec.replicas == 0);
+            changes.services.extend(empty.map(|(name, _)| name.clone()));
+        }
+        *self = Self { referrers: state.referrers.clone(), rebalancing: state.rebalancing.clone(), quotas };
     }
 }
 

@@ -450,7 +450,7 @@ fn explain_service(
         let condition = Some("you add it to the file of its stack, and deploy that".into());
         next.push(NextStepView { what: "it runs again".to_owned(), when_ms: None, condition });
     } else if let Some(way) =
-        describe_way_back(name, record).filter(|_| ctx.state.find_delegation(name).is_none())
+        describe_way_back(ctx, record).filter(|_| ctx.state.find_delegation(name).is_none())
     {
         next.push(way);
     }
@@ -530,11 +530,19 @@ fn describe_image(ServiceRecord { spec, version, .. }: &ServiceRecord) -> Option
 }
 
 /// Returns the step that starts a service that was stopped or scaled to zero.
-fn describe_way_back(name: &ServiceName, record: &ServiceRecord) -> Option<NextStepView> {
+fn describe_way_back(ctx: &ViewContext<'_>, record: &ServiceRecord) -> Option<NextStepView> {
+    let name = &record.spec.name;
     let way = match (record.deleting, record.stopped, record.spec.replicas) {
         (true, ..) => return None,
         (false, true, 1..) => advise!("you start it: {start}", start = Act::Start(name.clone())),
-        (false, _, 0) => advise!("you scale it up: {scale}", scale = Act::Scale(name.clone(), 1)),
+        (false, _, 0) => match ctx.state.find_first_instance_excess(&record.spec) {
+            Some(excess) => format!(
+                "you first scale another service down, or an admin raises the quota by `quorate group set`, \
+                 because {excess}"
+            )
+            .into(),
+            None => advise!("you scale it up: {scale}", scale = Act::Scale(name.clone(), 1)),
+        },
         (false, false, _) => return None,
     };
     Some(NextStepView { what: "it runs again".to_owned(), when_ms: None, condition: Some(way) })
