@@ -296,6 +296,7 @@ fn explain_unreachable_data(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId)
         return cause;
     }
     let home = match (ctx.node_record(node), ctx.observed.disks.get(node).filter(|it| it.is_unwritable())) {
+        _ if ctx.state.is_rejoin_in_doubt(node) => UnreachableData::ClonedLeftBehind(node.clone()),
         _ if ctx.state.awaits_rejoin(node) => UnreachableData::LeftBehind(node.clone()),
         (Some(_), Some(trouble)) => UnreachableData::CannotWrite(node.clone(), trouble.clone()),
         (Some(_), None) => UnreachableData::Lost(node.clone()),

@@ -161,6 +161,9 @@ pub(super) fn explain_left_behind(
     record: &NodeRecord,
 ) -> Option<WaitReason> {
     let state = ctx.state;
+    if state.is_rejoin_in_doubt(node) {
+        return Some(WaitReason::ClonedLeftBehind(node.clone()));
+    }
     let why = || WaitReason::LeftBehind {
         node: node.clone(),
         data: record.recovery_epoch,

@@ -147,6 +147,15 @@ impl Advice {
             rejoin = Act::Rejoin(node.clone())
         )
     }
+
+    /// The same for a node whose clone was heard. The cluster refuses its rejoin, and only an attestation ends that doubt,
+    /// because the leader never hears such a node again.
+    pub fn for_cloned_left_behind(node: &NodeId) -> Self {
+        advise!(
+            "make sure that {node} and its clone are off, run `{attest}`, and only then rejoin {node}",
+            attest = Act::Attest(node.clone())
+        )
+    }
 }
 
 impl Advises for Advice {

@@ -382,8 +382,21 @@ impl State {
         self.nodes.get(node).is_some_and(|record| self.is_left_behind(record) && !record.facts.is_cell())
     }
 
+    /// True if the node was left behind, and its rejoin could be that of its clone.
+    pub fn is_rejoin_in_doubt(&self, node: &NodeId) -> bool {
+        self.awaits_rejoin(node) && self.second_host(node).is_some()
+    }
+
     /// Says how an operator gets a lost node back.
     pub fn advise_return(&self, node: &NodeId) -> Advice {
+        if self.is_rejoin_in_doubt(node) {
+            return Advice::for_cloned_left_behind(node);
+        }
+        self.advise_return_without_clone(node)
+    }
+
+    /// Refusals below level 0.14 are stored with these words, whether or not the node has a clone.
+    pub(crate) fn advise_return_without_clone(&self, node: &NodeId) -> Advice {
         if self.awaits_rejoin(node) {
             return advise!(
                 "rejoin {node} as `quorate why {node}` describes",

@@ -22,8 +22,10 @@ enum ReturnObstacle {
 impl Narrator<'_> {
     fn find_return_obstacle(&self, node: &NodeId) -> Option<ReturnObstacle> {
         // Neither obstacle can end without a quorum, and the node's vote may be what restores it.
-        let row =
-            self.find_node(node).filter(|_| self.view.standing.quorum && !self.view.awaits_rejoin(node))?;
+        let row = self.find_node(node).filter(|_| self.view.standing.quorum)?;
+        if self.view.awaits_rejoin(node) {
+            return self.view.is_rejoin_in_doubt(node).then_some(ReturnObstacle::SecondHost);
+        }
         // An attestation does not call off an attempt that has begun.
         if row.fencing.operation.is_some() && (row.state != NodeState::Fenced || row.fencing.attested) {
             return Some(ReturnObstacle::Fence);
@@ -79,6 +81,9 @@ impl Narrator<'_> {
         if let Some(first) = nodes.first()
             && nodes.iter().all(|node| self.view.awaits_rejoin(node))
         {
+            if let Some(first_step) = self.word_return_obstacle(nodes) {
+                return first_step;
+            }
             self.voice.note_act(&Act::Rejoin(first.clone()));
             return [
                 format!("Rejoin {} as `quorate why {first}` describes", name_some(nodes, "and")),

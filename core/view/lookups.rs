@@ -4,9 +4,11 @@ use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::named::Names;
 use quorate_model::spec::ServiceSpec;
+use quorate_state::Advice;
 
 use crate::model::cluster::{ClusterView, RecoveryView};
 use crate::releases::rollouts::VersionView;
+use crate::trouble::problem::ProblemKind;
 
 impl RecoveryView {
     /// The nodes that must not be started before they are rejoined. A node before 0.13 names only the unheard ones.
@@ -40,6 +42,21 @@ impl ClusterView {
     /// True if a recovery has left the node behind, so that nothing may advise starting it.
     pub fn awaits_rejoin(&self, node: &NodeId) -> bool {
         self.cluster.recovery.as_ref().is_some_and(|recovery| recovery.list_awaiting_rejoin().contains(node))
+    }
+
+    /// True if the node was left behind, and its rejoin could be that of its clone.
+    pub fn is_rejoin_in_doubt(&self, node: &NodeId) -> bool {
+        let mut problems = self.nodes.get(node).into_iter().flat_map(|row| &row.problems);
+        self.awaits_rejoin(node) && problems.any(|problem| problem.kind == ProblemKind::ClonedHost)
+    }
+
+    /// What to do about a node that a recovery has left behind.
+    pub fn advise_rejoin(&self, node: &NodeId) -> Advice {
+        if self.is_rejoin_in_doubt(node) {
+            Advice::for_cloned_left_behind(node)
+        } else {
+            Advice::for_left_behind(node)
+        }
     }
 
     /// The data of the instances of one service or job.

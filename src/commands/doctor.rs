@@ -370,7 +370,7 @@ async fn examine_node(
     let others = view.nodes.values().filter(|node| node.name != *own_name && !node.agent);
     let (left_behind, members): (Vec<_>, Vec<_>) = others.partition(|node| view.awaits_rejoin(&node.name));
     findings.extend(left_behind.iter().map(|node| {
-        let remedy = quorate_state::Advice::for_left_behind(&node.name).to_string();
+        let remedy = view.advise_rejoin(&node.name).to_string();
         found(Level::Wrong, "recovery", format!("the recovery left {} behind", node.name), remedy)
     }));
     let checks = members.into_iter().map(|node| examine_other(node));

@@ -63,6 +63,7 @@ scenarios! {
     all_hosts_shut_down
     attested_node_returns
     cloned_host
+    cloned_host_is_left_behind
     copied_disk
     critical_attested
     cut_off_but_not_stopped

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use super::{harm, trouble};
+use crate::faults::SimFault;
 use crate::planted_bugs::BugKind;
 use crate::script::{ClusterShape, Script};
-use crate::{PlantedBugs, SimOptions, run};
+use crate::{CoverageEvent, PlantedBugs, SimOptions, run};
 
 /// Three hosts with one service, which have no fault before the operator goes on call.
 fn build_options(service: &str, planted_bugs: PlantedBugs) -> SimOptions {
@@ -40,4 +41,19 @@ fn powering_a_former_member_on_does_not_bring_it_back() {
 #[test]
 fn a_loss_that_the_advice_does_not_name_is_found() {
     assert_found(BugKind::AdviceHidesLoss, harm::LOSES_DATA, "db");
+}
+
+#[test]
+fn a_node_that_was_cloned_and_then_left_behind_is_not_advised_to_rejoin_in_vain() {
+    let clone = SimFault::CloneHost { host: 0, ms: 5_400, other_hardware: false };
+    let script = Script::new(ClusterShape::default(), &["db", "vital"]).with_fault(2_500, clone);
+    let options =
+        SimOptions { script: Some(Arc::new(script)), ..build_options("db", PlantedBugs::default()) };
+    let mut recoveries = 0;
+    for seed in 1..=20 {
+        let outcome = run(seed, &options);
+        assert_eq!(outcome.violations.first().map(|found| &found.detail), None, "seed {seed}");
+        recoveries += outcome.counts.get(&CoverageEvent::AdviceToRecover).unwrap_or(&0);
+    }
+    assert!(recoveries > 0);
 }

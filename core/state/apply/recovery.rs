@@ -154,6 +154,9 @@ impl EntryApplier<'_> {
         if self.state.level < FeatureLevel::V0_13 {
             return advise!("{back}", back = Act::BringBack(node.clone()));
         }
+        if self.state.level < FeatureLevel::V0_14 {
+            return self.state.advise_return_without_clone(node);
+        }
         self.state.advise_return(node)
     }
 

@@ -118,6 +118,8 @@ worded! {
             "its newest data are on {node}, which is lost, and it will start when {node} is back";
         LeftBehind(node: NodeId) where rejoin = Advice::for_left_behind(node) =>
             "its newest data are on {node}, which the recovery left behind: {rejoin}";
+        ClonedLeftBehind(node: NodeId) where attest = Advice::for_cloned_left_behind(node) =>
+            "its newest data are on {node}, which the recovery left behind: {attest}";
         Left(node: NodeId) => "its newest data were on {node}, which has left the cluster";
         CannotWrite(node: NodeId, trouble: DiskTrouble) =>
             "its newest data are on {node}, and {}", trouble.describe_with_remedy(node);

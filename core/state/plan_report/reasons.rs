@@ -152,6 +152,8 @@ worded! {
         DisarmingUnreported(node: NodeId) => "{node} is heard, but it has yet to tell that it is not armed";
         LeftBehind { node: NodeId, data: Epoch, cluster: Epoch } where rejoin = Act::Rejoin(node.clone()) =>
             "{}: {REJOIN_REMEDY}", describe_left_behind(node, *data, *cluster);
+        ClonedLeftBehind(node: NodeId) where attest = Advice::for_cloned_left_behind(node) =>
+            "the recovery left {node} behind while a clone of it was heard: {attest}";
         Diverged(node: NodeId, revision: Revision) => "{}", describe_divergence(node, *revision);
 
         // A node that leaves.

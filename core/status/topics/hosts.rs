@@ -234,7 +234,9 @@ fn word_recovery(narrator: &Narrator<'_>) -> Option<StatusLines> {
     ];
     let advice = match (recovery.left_behind.first(), recovery.unheard.first()) {
         // Starting such a node does not bring it back, because the cluster refuses its old data.
-        (Some(node), _) => {
+        (Some(node), _)
+            if !recovery.left_behind.iter().any(|node| narrator.view.is_rejoin_in_doubt(node)) =>
+        {
             let hosts = name_some(&recovery.left_behind, "and");
             let rejoin = narrator.name_act(Act::Rejoin(node.clone()));
             let me = &narrator.view.me;
@@ -243,6 +245,10 @@ fn word_recovery(narrator: &Narrator<'_>) -> Option<StatusLines> {
                 .followed_by(&forms!["Boot only one such host at a time, once it can reach {me}."])
                 .followed_by(&forms!["If {node} is gone for good or was reinstalled, make sure that its old host is off, and {attest}."])
                 .or(forms!["Run `{rejoin}` on {hosts}.", "Run `{rejoin}` on the other hosts.",])
+        }
+        (Some(_), _) => {
+            let [named, plain] = narrator.word_return(&recovery.left_behind, false);
+            forms!["{named}.", "{plain}."]
         }
         // A node that is taken for a clone may be the only voter, so it must not be powered off.
         (None, Some(node)) if !narrator.is_startable(node) && !narrator.view.awaits_rejoin(node) => {

@@ -160,7 +160,10 @@ pub fn describe_data(data: &DataView, now: WallMs) -> Vec<String> {
 }
 
 fn find_way_back(state: &State, node: &NodeId) -> Option<Advice> {
-    state.nodes.get(node).map(|_| await_return(node, state.awaits_rejoin(node)))
+    state
+        .nodes
+        .get(node)
+        .map(|_| await_return(node, state.awaits_rejoin(node), state.is_rejoin_in_doubt(node)))
 }
 
 /// `way_back` is `None` for a node that was removed.
@@ -197,7 +200,9 @@ pub(crate) fn explain_idle_data(view: &ClusterView, data: &DataView) -> Explanat
         because: describe_data(data, view.at),
         evidence: Vec::new(),
         next: list_steps(data, view.at, |node| {
-            view.nodes.get(node).map(|_| await_return(node, view.awaits_rejoin(node)))
+            view.nodes
+                .get(node)
+                .map(|_| await_return(node, view.awaits_rejoin(node), view.is_rejoin_in_doubt(node)))
         }),
     }
 }

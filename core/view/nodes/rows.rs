@@ -264,7 +264,9 @@ fn list_reasons(ctx: &ViewContext<'_>, id: &NodeId, record: &NodeRecord, state: 
         NodeProof::Fenced { operation, .. } => format!("operation {operation} powered {id} off"),
         NodeProof::Attested { by, reason, .. } => format!("{by} attested it: {reason}"),
     }));
-    if ctx.state.awaits_rejoin(id) {
+    if ctx.state.is_rejoin_in_doubt(id) {
+        because.insert(0, format!("the recovery left it behind: {}", Advice::for_cloned_left_behind(id)));
+    } else if ctx.state.awaits_rejoin(id) {
         because.insert(0, format!("the recovery left it behind: {}", Advice::for_left_behind(id)));
     }
     if record.witness {
@@ -350,11 +352,13 @@ fn list_steps_of_waiting(ctx: &ViewContext<'_>, id: &NodeId, wait: &Choice) -> V
             Comeback::Down { until: DownCause::Data } => (
                 format!("{slot} starts with all its data"),
                 None,
-                await_return(id, ctx.state.awaits_rejoin(id)),
+                await_return(id, ctx.state.awaits_rejoin(id), ctx.state.is_rejoin_in_doubt(id)),
             ),
-            Comeback::Down { .. } => {
-                (format!("{slot} starts again"), None, await_return(id, ctx.state.awaits_rejoin(id)))
-            }
+            Comeback::Down { .. } => (
+                format!("{slot} starts again"),
+                None,
+                await_return(id, ctx.state.awaits_rejoin(id), ctx.state.is_rejoin_in_doubt(id)),
+            ),
             Comeback::Stays { .. } => return None,
         };
         Some(NextStepView { what, when_ms, condition: Some(condition) })

@@ -12,7 +12,6 @@ use quorate_model::event_kinds::{DeployCause, EventKind};
 use quorate_model::ids::OperationId;
 use quorate_model::level::FeatureLevel;
 use quorate_model::units::Millis;
-use quorate_state::Advice;
 use quorate_state::event::Severity;
 use quorate_state::plan_report::Question;
 
@@ -163,7 +162,7 @@ fn add_node_problems(
             _ => (ProblemKind::NodeLost, "lost"),
         };
         let mut lost = problem(format!("node/{name}"), kind, format!("{name} is {state}"));
-        lost.remedy = view.awaits_rejoin(name).then(|| Advice::for_left_behind(name).to_string());
+        lost.remedy = view.awaits_rejoin(name).then(|| view.advise_rejoin(name).to_string());
         return problems.push(lost);
     }
     // Releases before 0.12 tell of a divergence only in a sentence.

@@ -15,7 +15,10 @@ pub(crate) fn waits_for_data(waiting: &[Waiting]) -> bool {
 }
 
 /// The condition of a step that needs a lost node.
-pub(crate) fn await_return(node: &NodeId, awaits_rejoin: bool) -> Advice {
+pub(crate) fn await_return(node: &NodeId, awaits_rejoin: bool, is_in_doubt: bool) -> Advice {
+    if is_in_doubt {
+        return advise!("you {attest}", attest = Advice::for_cloned_left_behind(node));
+    }
     if awaits_rejoin {
         return advise!(
             "you rejoin {node} as `quorate why {node}` describes",
