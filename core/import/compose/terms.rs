@@ -37,7 +37,7 @@ const REMEDIES: [(&str, &str); 14] = [
         "write node.hostname == NAME, or node.labels.LABEL == VALUE with a label that a node has",
     ),
     ("resources.cpu", "write a number of cores, such as 0.5"),
-    ("resources.memory_mib", "write a size with its unit, such as 512m"),
+    ("resources.memory_mib", "write a size that a node has, such as 512m"),
     ("spec.aliases", "write a name of letters, digits and hyphens, such as db"),
     ("spec.cap_add", "write a name from capabilities(7), such as NET_BIND_SERVICE"),
     ("spec.cpu_limit", "write a number of cores, such as 0.5"),
