@@ -1,8 +1,8 @@
 //! Reads registry credentials from the files that `docker login` and `podman login` write, as described in
 //! containers-auth.json(5). A file holds a login itself, or names the credential helper that has it.
 //!
-//! For Docker, an entry that `docker pull` would use comes first. Without one, the rules of Podman apply, which also
-//! accept other names of Docker Hub and logins for a part of a registry. So one secret serves both engines.
+//! An entry for a part of a registry, which only Podman or an operator writes, comes first. Otherwise Docker gets the entry
+//! that `docker pull` would send. Without one, Podman's other names of a registry apply, so one secret serves both engines.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -213,15 +213,17 @@ fn find_inline_login(
         let (.., is_url) = split_key(key);
         Some(((normalize_key(key).filter(covers)?.len(), !is_url), login))
     });
-    let most_specific = ranked.max_by_key(|(rank, _)| *rank).map(|(_, login)| login);
+    let best = ranked.max_by_key(|(rank, _)| *rank);
+    let is_for_part = best.as_ref().is_some_and(|((length, _), _)| *length > image_registry(image).len());
+    let most_specific = best.map(|(_, login)| login);
     let login = match engine {
-        ContainerEngine::Docker => {
+        ContainerEngine::Docker if !is_for_part => {
             // Docker's last resort is any entry of the host, whatever its path.
             let of_host = logins().find(|(key, _)| split_key(key).0 == name_docker_key(image));
             let exact = find_docker_entry(file, image).and_then(read_login);
             exact.or(most_specific).or(of_host.map(|(_, login)| login))
         }
-        ContainerEngine::Podman => most_specific,
+        ContainerEngine::Docker | ContainerEngine::Podman => most_specific,
     };
     Some(address_login(login?, engine, image))
 }
@@ -352,7 +354,8 @@ mod tests {
             ("ann/shop", "hub:1"),
             ("index.docker.io/ann/shop", "hub:1"),
             ("registry-1.docker.io/ann/shop", "direct:1"),
-            ("a.example/team/shop", "new:1"),
+            ("a.example/shop", "new:1"),
+            ("a.example/team/shop", "team:1"),
             ("b.example/other/shop", "only:1"),
         ] {
             assert_eq!(user(image).as_deref(), Some(expected), "{image}");
