@@ -122,7 +122,10 @@ run_form() { # ARGUMENT..
     shift
   fi
   # The short forms have fixed seeds, so that a change never fails for an old bug. New seeds are drawn here.
-  export QUORATE_SEED="${QUORATE_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}"
+  # The simulator draws everything that it knows only from seed 2^32 on.
+  local lowest=0
+  [ "$form" != seeds ] || lowest=$((1 << 32))
+  export QUORATE_SEED="${QUORATE_SEED:-$((lowest + $(od -An -N4 -tu4 /dev/urandom)))}"
   echo "QUORATE_SEED=$QUORATE_SEED" >&2
   local size=${1:-$usual} program
   [[ -z $variable || -z $size ]] || export "QUORATE_$variable=$size"

@@ -97,6 +97,11 @@ impl ImportOptions {
         self.level.is_none_or(|level| level >= FeatureLevel::V0_13)
     }
 
+    /// True if the cluster records the role of each service.
+    pub(crate) fn has_roles(&self) -> bool {
+        self.level.is_none_or(|level| level >= FeatureLevel::V0_14)
+    }
+
     /// True if the nodes insert the values of variables. A file that is only printed has to work without their secrets.
     pub(crate) fn has_inserted_values(&self) -> bool {
         self.level.is_some_and(|level| level >= FeatureLevel::V0_14)

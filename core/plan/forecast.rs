@@ -10,6 +10,7 @@ use quorate_model::observation::{
     ExitKind, ExitReason, FenceAttemptReport, FenceOutcome, Health, InstancePhase, InstanceReport,
     NodeReport, NodeVerdict, Observed, ReceivedReport, SlotReport, TransferOutcome, TransferReport, Verdicts,
 };
+use quorate_model::spec::ServiceRole;
 use quorate_model::standby::CopyLag;
 use quorate_model::units::Millis;
 use quorate_state::{Claim, DataReadiness, FencePhase, OperationKind, State, slot_range};
@@ -334,10 +335,12 @@ pub(super) fn doubt_first_start(state: &State, slot: &SlotId, claim: &Claim, rep
     }
 }
 
-/// True if another service waits for the end of this one. The forecast assumes that its first run succeeds.
+/// True if a release or another service waits for the end of this one. The forecast assumes that its first run succeeds.
 fn is_awaited_step(state: &State, slot: &SlotId) -> bool {
-    state.referrers_of(&slot.service).any(|other| other.spec.relations().after.contains(&slot.service))
-        && state.services.get(&slot.service).is_some_and(|service| service.spec.is_step())
+    state
+        .services
+        .get(&slot.service)
+        .is_some_and(|service| state.project_role_of(service) == ServiceRole::Step)
 }
 
 fn is_first_run(report: &SlotReport) -> bool {

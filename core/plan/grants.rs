@@ -9,7 +9,7 @@ use quorate_formats::events::SPARE_INSTANCE;
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId};
 use quorate_model::observation::KeptFolder;
 use quorate_state::command::{Command, OperationStep};
-use quorate_state::plan_report::{Subject, WaitCause, WaitReason};
+use quorate_state::plan_report::{RelationWait, Subject, Throttle, WaitCause, WaitReason};
 use quorate_state::{Claim, EndedClaim, OperationKind, ServiceRecord, slot_range};
 
 use crate::address_handover::explain_taken_address;
@@ -19,7 +19,9 @@ use crate::joint_standbys::rejoin_companions;
 use crate::placement::{PlacementChoice, PlacementRequest, choose_node};
 use crate::relations::node_filter::list_companions;
 use crate::relations::start_order::{explain_unmet, explain_unplaced};
+use crate::relations::wait_for;
 use crate::release_waits::explain_release_wait;
+use crate::surplus_claims::stop_claim;
 use crate::{data_placement, preemption, recovery};
 
 /// The folders of deleted services that nodes still keep, by slot.
@@ -108,6 +110,8 @@ fn grant_service<'a>(ctx: &mut PlanContext<'a>, service: &'a ServiceRecord, kept
             ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
         } else if let Some(cause) = obstacle.get_or_insert_with(|| explain_unplaced(ctx, service)).clone() {
             ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
+        } else if let Some(cause) = await_rival_writer(ctx, slot, service) {
+            ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
         } else if ctx.migration_since_switchover(slot).is_none() && !report_recovery_wait(ctx, slot, service)
         {
             let is_interchangeable = !ctx.is_full_pass()
@@ -129,6 +133,35 @@ fn grant_service<'a>(ctx: &mut PlanContext<'a>, service: &'a ServiceRecord, kept
 fn explain_early_start(ctx: &PlanContext<'_>, slot: &SlotId, service: &ServiceRecord) -> Option<WaitCause> {
     let cause = explain_release_wait(ctx, &slot.service)?;
     ctx.state.is_start_early(&slot.service, choose_version(ctx, slot, service).version).then_some(cause)
+}
+
+/// Why the slot waits for another service to let go of its data. An outdated instance is stopped here, because its own
+/// rollout may be waiting for this slot, as after a release was taken back.
+fn await_rival_writer(
+    ctx: &mut PlanContext<'_>,
+    slot: &SlotId,
+    service: &ServiceRecord,
+) -> Option<WaitCause> {
+    let state = ctx.state;
+    state.project_of(&slot.service)?;
+    let rival = state.find_rival_writer(service, choose_version(ctx, slot, service).version)?;
+    let Some((writer, claim)) = rival.instance else {
+        let (number, _) = state.releases_of(state.project_of(rival.service)?).next()?;
+        return Some(WaitCause::Throttled(Throttle::ReleaseOrder(rival.service.clone(), number)));
+    };
+    if rival.is_outdated
+        && state.is_claim_active(claim)
+        && !ctx.is_stopping(writer, claim)
+        && !ctx.is_moving(writer)
+    {
+        stop_claim(ctx, writer, claim, format!("{} takes over its data", slot.service));
+    }
+    let detail = RelationWait::EarlierWriter {
+        writer: writer.clone(),
+        service: slot.service.clone(),
+        node: claim.node.clone(),
+    };
+    Some(wait_for(rival.service, detail))
 }
 
 /// True if this pass may complete the slot's rollout, after which a grant of its spare would be refused. So would

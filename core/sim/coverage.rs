@@ -30,6 +30,8 @@ pub enum CoverageEvent {
     UnhealthyImages,
     MissingImages,
     FailingSteps,
+    LooseServicesEdited,
+    MountsPassedOn,
     RivalRequests,
     PairsSwapped,
     DeathsInPreparation,

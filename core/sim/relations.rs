@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_service};
+use quorate_model::spec::{ServiceRole, ServiceSpec, SpecDefaults, parse_service};
 use quorate_model::units::Millis;
 use quorate_state::State;
 use quorate_state::command::{Command, HoldChange, RebalanceStep};
@@ -74,7 +74,7 @@ pub(super) fn draw_relations(seed: u64, options: &SimOptions, setup: &mut WorldS
             stop_ms: random.draw_between(10, 500),
             ignores_stop: random.has_chance(20),
             crash_ms: if random.has_chance(25) { random.draw_between(1_000, 9_000) } else { 0 },
-            work_ms: if spec.is_step() { random.draw_between(300, 1_500) } else { 0 },
+            work_ms: if spec.role() == ServiceRole::Step { random.draw_between(300, 1_500) } else { 0 },
             ..ServiceBehaviour::default()
         };
         setup.behaviours.insert(spec.name.clone(), behaviour);

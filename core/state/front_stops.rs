@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use quorate_model::front::{FrontStop, HTTP_PORT, HTTPS_PORT};
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Version};
 use quorate_model::routes::HOST_LABEL;
-use quorate_model::spec::{ServiceSpec, Workload};
+use quorate_model::spec::{ServiceRole, ServiceSpec, Workload};
 use quorate_model::units::Millis;
 
 use crate::{ServiceRecord, State};
@@ -105,7 +105,7 @@ impl State {
             }
         }
         let is_server =
-            |other: &&ServiceRecord| !other.is_job() && !other.spec.is_step() && other.spec.stack.is_none();
+            |other: &&ServiceRecord| other.spec.role() == ServiceRole::Server && other.spec.stack.is_none();
         found.into_values().filter(is_server).collect()
     }
 

@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 
 use quorate_model::ids::{GroupName, NodeId, ServiceName, SlotId, Version};
 use quorate_model::image::WantedImage;
+use quorate_model::level::FeatureLevel;
 use quorate_model::named::Names;
-use quorate_model::spec::{OnFailure, ServiceSpec, Workload};
+use quorate_model::spec::{OnFailure, ServiceRole, ServiceSpec, Workload};
 
 use crate::{
     CandidateRelease, ChangedMember, Claim, Prerequisite, Release, ReleaseFate, ReleaseTurn, RolloutStage,
@@ -113,25 +114,25 @@ impl State {
         let turn = candidate.and_then(|it| it.changes.get(name)).map(|change| change.turn);
         let is_own_step = candidate.is_some_and(|it| it.changes.contains_key(&other.spec.name));
         // A step of the current release that runs again is awaited until its first attempt has ended.
-        let is_repeated =
-            !is_own_step && self.replica_slots(other).any(|slot| self.current_runs(&slot).is_none());
-        !(other.spec.is_step() || is_added)
+        let is_repeated = !is_own_step
+            && self.replica_slots(other).any(|slot| self.current_runs(&slot).is_none())
+            && !(other.stopped && other.spec.recorded_role == Some(ServiceRole::Step));
+        !(other.spec.role() == ServiceRole::Step || is_added)
             || is_repeated
             || (turn == Some(ReleaseTurn::Begun) && is_own_step)
     }
 
-    /// True if a step of a stack's current release has to run again, as after a failover, and no attempt has ended yet.
+    /// True if a step of the current release has to run again, as after a failover, and no attempt has ended yet.
     pub fn is_repeated_step(&self, slot: &SlotId) -> bool {
         let name = &slot.service;
         let Some((project, service)) = self.project_of(name).zip(self.services.get(name)) else {
             return false;
         };
         let is_leaving = self.candidates.get(project).is_some_and(|it| it.pruned.contains(name));
-        service.spec.is_step()
-            && service.spec.stack_owner().is_some()
-            && !(service.is_job() || is_leaving || self.has_left_stack(&service.spec))
+        self.project_role_of(service) == ServiceRole::Step
+            && (service.spec.stack_owner().is_some() || self.level >= FeatureLevel::V0_14)
+            && !(is_leaving || self.has_left_stack(&service.spec))
             && self.find_member_change(name).is_none()
-            && self.referrers_of(name).any(|other| other.spec.relations().after.contains(name))
             && self.is_slot_wanted(slot)
             && self.current_runs(slot).is_none()
     }
@@ -244,7 +245,10 @@ impl State {
         let mut displaced = candidate.displaced.iter().filter_map(|other| candidate.earlier.get(other));
         let has_predecessor = candidate.earlier.is_empty()
             || candidate.earlier.contains_key(name)
-            || displaced.any(|other| spec.takes_volume_of(&other.spec));
+            || displaced.any(|other| {
+                spec.takes_volume_of(&other.spec)
+                    || (self.level >= FeatureLevel::V0_14 && spec.find_shared_data(&other.spec).is_some())
+            });
         has_predecessor
             && match spec.update.and_then(|policy| policy.on_failure) {
                 Some(choice) => choice == OnFailure::Hold,

@@ -61,7 +61,7 @@ impl State {
         versions.map(|version| service.spec_of(version)).chain([&service.spec]).map(|spec| &**spec)
     }
 
-    /// True if `former` has left the stack's file, and `successor` is in that file and writes to a volume of `former`.
+    /// True if `former` has left the project's file, and `successor` is in that file and writes to the data of `former`.
     /// That is how a renaming looks, and a database must not run under both its names.
     fn is_replaced_by(&self, former: &ServiceRecord, successor: &ServiceRecord) -> bool {
         // A new service takes no place before its turn in a release, so a wrong tag stops nothing.
@@ -70,25 +70,43 @@ impl State {
             && self
                 .find_member_change(name)
                 .is_some_and(|(.., it)| it.turn == ReleaseTurn::Waiting && !it.keeps_serving);
-        self.has_left_stack(&former.spec)
+        let takes_data = |new: &ServiceSpec, old: &ServiceSpec| {
+            (new.stack_owner().is_some() && new.takes_volume_of(old))
+                || (self.level >= FeatureLevel::V0_14 && self.find_contested_data(new, old).is_some())
+        };
+        self.has_left_file(&former.spec)
             && !is_unborn
             && !successor.spec.is_one_off()
-            && !self.has_left_stack(&successor.spec)
+            && !self.has_left_file(&successor.spec)
             && self
                 .list_live_specs(successor)
-                .any(|new| self.list_live_specs(former).any(|old| new.takes_volume_of(old)))
+                .any(|new| self.list_live_specs(former).any(|old| takes_data(new, old)))
+    }
+
+    /// The services whose place this one could take, or that could take its place.
+    pub(crate) fn list_fellows(&self, spec: &ServiceSpec) -> Vec<&ServiceRecord> {
+        match (spec.stack_owner(), &spec.group) {
+            (Some(owner), _) => self.list_stack_members(owner),
+            (None, Some(project)) if self.level >= FeatureLevel::V0_14 && spec.writes_shareable_data() => {
+                self.list_project_services(project)
+            }
+            (None, _) => Vec::new(),
+        }
     }
 
     /// The member that has taken the place of this one, which therefore gets no grant. A member that has left the file
     /// and shares no volume has none: it runs until it is deleted, like an orphan under Compose.
     pub fn find_replacing_member(&self, former: &ServiceRecord) -> Option<&ServiceName> {
-        let mut members = self.list_stack_members(former.spec.stack_owner()?).into_iter();
+        if !self.has_left_file(&former.spec) {
+            return None;
+        }
+        let mut members = self.list_fellows(&former.spec).into_iter();
         members.find(|other| self.is_replaced_by(former, other)).map(|other| &other.spec.name)
     }
 
     /// A member whose place this one has taken, and that may still run. This one gets no grant until it has stopped.
     pub fn find_replaced_writer(&self, successor: &ServiceRecord) -> Option<&ServiceName> {
-        let members = self.list_stack_members(successor.spec.stack_owner()?).into_iter();
+        let members = self.list_fellows(&successor.spec).into_iter();
         let replaced = members.filter(|other| self.is_replaced_by(other, successor));
         replaced.map(|other| &other.spec.name).find(|other| self.claims_of(other).next().is_some())
     }

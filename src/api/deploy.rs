@@ -10,8 +10,7 @@ use quorate_host::ports::Caller;
 use quorate_model::ids::{ClientId, Revision, ServiceName};
 use quorate_model::job::describe_next_times;
 use quorate_model::level::FeatureLevel;
-use quorate_model::spec::RefusedKey;
-use quorate_model::spec::{ServiceSpec, diff_services};
+use quorate_model::spec::{RefusedKey, ServiceRole, ServiceSpec, diff_services};
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{DeployedService, FieldChange, WriteOptions, WriteResponse};
 use quorate_state::command::{Command, ExistingData, ReleaseOrder};
@@ -54,6 +53,7 @@ pub(super) fn read_services(
     })?;
     state.keep_project_forms(&mut specs, &defaults);
     state.keep_outdated_fronts(&mut specs);
+    state.record_missing_roles(&mut specs, terms.project.is_some());
     state
         .check_job_triggers(&specs, quorate_host::system::wall_now())
         .map_err(|(why, key)| ApiError::usage(why, "").with_key(Some(key)))?;
@@ -530,7 +530,13 @@ pub(super) fn added_service(spec: &ServiceSpec) -> FieldChange {
         new: match &spec.job {
             Some(policy) => format!("job, {}", policy.describe_triggers()),
             None => {
-                format!("{} {}, {}", spec.workload.executor_kind(), spec.describe_replicas(), spec.priority)
+                let role = if spec.role() == ServiceRole::Step { "step, " } else { "" };
+                format!(
+                    "{role}{} {}, {}",
+                    spec.workload.executor_kind(),
+                    spec.describe_replicas(),
+                    spec.priority
+                )
             }
         },
         by_hand: false,

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct DeployTerms {
     pub pull: bool,
     pub data: Option<ExistingData>,
-    project: Option<GroupName>,
+    pub(super) project: Option<GroupName>,
     commit: Option<String>,
     pruned: BTreeSet<ServiceName>,
     replaces: Option<u64>,

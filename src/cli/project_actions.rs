@@ -1,6 +1,7 @@
 //! `restart`, `hold` and `unhold` of a whole project, which make the same change to each of its services.
 
 use quorate_model::named::Names;
+use quorate_model::spec::ServiceRole;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
 use quorate_view::ServiceView;
@@ -73,9 +74,10 @@ pub(super) async fn find_action_scope(
 
 /// Says why a service is not meant to be running.
 fn explain_idleness(service: &ServiceView, is_awaited: bool) -> Option<&'static str> {
-    // Many Compose files give a server neither `restart` nor a health check, which makes it look like a step.
-    if service.spec.is_step() && (is_awaited || service.replicas.running == 0) {
+    if service.spec.role_in_project(is_awaited) == ServiceRole::Step {
         Some("is a step that runs to its end")
+    } else if service.spec.allows_either_role() && service.replicas.running == 0 && !service.stopped {
+        Some("has ended")
     } else if service.stopped || service.replicas.wanted == 0 {
         Some("is stopped")
     } else {

@@ -156,7 +156,10 @@ mod tests {
         assert!(first.iter().chain(&second).all(|spec| spec.group == SHOP.parse().ok()));
         assert_eq!(first[0], second[0]);
         assert_ne!(first[1].workload, second[1].workload);
-        assert!(second[2].is_step() && second[1].relations().after.contains(&second[2].name));
+        assert!(
+            second[2].role() == quorate_model::spec::ServiceRole::Step
+                && second[1].relations().after.contains(&second[2].name)
+        );
     }
 
     #[test]

@@ -169,6 +169,7 @@ needs: [wiki]
 starts: with_keeper
 placement: {with: wiki}
 restart: on_failure
+role: step
 state: {from_image: true, max_loss: all}
 spec:
   image: localhost/setup

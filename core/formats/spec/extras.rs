@@ -91,4 +91,5 @@ spec_extras! {
     front: Option<Box<quorate_model::front::FrontSpec>> = front, V0_13;
     route: spec::RoutePolicy = route, V0_13;
     one_off_of: Option<ServiceName> = origin.one_off_of, V0_13;
+    role: Option<spec::ServiceRole> = recorded_role, V0_14;
 }

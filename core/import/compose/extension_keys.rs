@@ -11,15 +11,16 @@ pub(super) const EXTENSION: &str = "x-quorate";
 const FOLDERS_KEY: &str = "folders_as_volumes";
 /// The keys that a job's file has too.
 pub(super) const JOB_KEYS: [&str; 5] = ["schedule", "time_zone", "timeout", "overlap", "retries"];
-const SERVICE_KEYS: [&str; 8] =
-    ["snapshot", "address", "host", "port", "on_isolation", "exclusive", "listen", "after"];
+const SERVICE_KEYS: [&str; 9] =
+    ["role", "snapshot", "address", "host", "port", "on_isolation", "exclusive", "listen", "after"];
 /// The keys that a service file has under `route`.
 pub(super) const ROUTE_KEYS: [&str; 6] =
     ["redirect_www", "basic_auth", "caddy", TIMEOUT_KEY, "maintenance", PAGE_KEY];
 /// It limits the run of a job, or the answer of a service with a host name.
 pub(super) const TIMEOUT_KEY: &str = "timeout";
 pub(super) const PAGE_KEY: &str = "maintenance_page";
-const KEYS: [&str; 26] = [
+const KEYS: [&str; 27] = [
+    "role",
     "copies",
     "max_loss",
     "every",
@@ -73,6 +74,13 @@ impl<'a> ProjectExtension<'a> {
                 );
             }
             extension.exposed.insert((*name).to_owned(), read_exposed_ports(context, field));
+        }
+        if let Some(misplaced) = extension.top.get("role") {
+            context.refuse(
+                misplaced,
+                "each service has its own role",
+                format!("move it to {EXTENSION} of a service"),
+            );
         }
         let has_host = !extension.list_values("host").is_empty();
         let is_shared = |key: &str| key == "time_zone" || (key == TIMEOUT_KEY && has_host);

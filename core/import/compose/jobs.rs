@@ -12,7 +12,7 @@ pub(super) fn write_jobs(project: &ComposeProject<'_>, services: &mut [ComposeSe
     let extension = &project.extension;
     for ComposeService { name, draft, .. } in services.iter_mut().filter(|service| service.is_job) {
         write_needs(project, draft);
-        for key in ["name", "after", "restart", "health", "update"] {
+        for key in ["name", "role", "after", "restart", "health", "update"] {
             draft.remove(key);
         }
         draft.set_text("job", &project.qualify(name));

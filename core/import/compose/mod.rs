@@ -27,6 +27,7 @@ mod private_ports;
 mod project;
 mod published_ports;
 mod references;
+mod roles;
 mod service;
 mod settings;
 mod shipping;

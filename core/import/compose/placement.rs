@@ -1,7 +1,7 @@
 //! Keeps the services of a project on one node, since their network does not span nodes. They follow the owner of
 //! their volumes. In a project without one they follow one of themselves, the root.
 
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{ServiceRole, ServiceSpec};
 
 use super::host_ties::{HostTie, list_deployed_ties};
 use super::project::ComposeProject;
@@ -165,7 +165,9 @@ fn check_replicas(project: &ComposeProject<'_>, service: &ComposeService) {
 /// then run anywhere: they end before any server of the project starts.
 fn find_root(project: &ComposeProject<'_>, services: &[&mut ComposeService]) -> Option<usize> {
     let is_first = |service: &ComposeService| {
-        services.iter().all(|other| other.is_step() || !service.earlier.contains(&other.name))
+        services
+            .iter()
+            .all(|other| other.role != ServiceRole::Server || !service.earlier.contains(&other.name))
     };
     // A new root would be placed on any node, and the running services would restart to follow it.
     let rank = |service: &ComposeService| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_model::document::{Field, yaml_text};
-use quorate_model::spec::{MAX_REPLICAS, RestartWhen};
+use quorate_model::spec::{MAX_REPLICAS, RestartWhen, ServiceRole};
 
 use super::host_ties::HostTie;
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
@@ -44,6 +44,8 @@ pub(super) struct ComposeService {
     /// `None` for a service on every node.
     pub replicas: Option<u32>,
     pub restart: Option<RestartWhen>,
+    /// `assign_roles` decides it, once the dependencies of all services are known.
+    pub role: ServiceRole,
     pub update: Option<UpdateConfig>,
     pub dependencies: Vec<Dependency>,
     /// The services that have to start before this one, directly or not.
@@ -60,14 +62,9 @@ pub(super) struct ComposeService {
 }
 
 impl ComposeService {
-    /// True if the cluster expects the service to run to completion.
-    pub fn is_step(&self) -> bool {
-        self.restart != Some(RestartWhen::Always) && !self.draft.has("health.exec")
-    }
-
     /// True if other services can be tied to its node.
     pub fn can_have_companions(&self) -> bool {
-        !self.is_step() && self.replicas == Some(1)
+        self.role == ServiceRole::Server && self.replicas == Some(1)
     }
 }
 
@@ -129,6 +126,7 @@ pub(super) fn translate_service<'a>(
         is_job,
         replicas,
         restart: start_order::read_restart(context, &mut keys, &mut deploy),
+        role: ServiceRole::Server,
         update: deploy.take("update_config").and_then(|section| UpdateConfig::read(context, &section)),
         dependencies: start_order::read_dependencies(context, &mut keys),
         earlier: BTreeSet::new(),

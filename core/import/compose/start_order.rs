@@ -1,19 +1,19 @@
-//! Translates `depends_on` and `restart`. They belong together, because the restart policy decides whether `after`
-//! waits for a service to be healthy or to finish.
+//! Reads `depends_on` and `restart`, and writes the order in which the services start.
 
 use std::collections::BTreeSet;
 
 use quorate_model::document::yaml_text;
-use quorate_model::spec::RestartWhen;
+use quorate_model::spec::{RestartWhen, ServiceRole};
 
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
 use super::load::MAX_SERVICES;
 use super::project::ComposeProject;
+use super::roles::assign_roles;
 use super::service::ComposeService;
 use crate::context::{ImportContext, SourceKey};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum StartCondition {
+pub(super) enum StartCondition {
     Started,
     Healthy,
     Completed,
@@ -31,7 +31,7 @@ pub(super) struct Dependency {
     /// The further name that `links` gives to that service.
     pub alias: Option<String>,
     pub origin: SourceKey,
-    condition: StartCondition,
+    pub condition: StartCondition,
     is_required: bool,
 }
 
@@ -96,17 +96,14 @@ pub(super) fn read_restart<'a>(
     }
 }
 
-/// Sorts the services by their dependencies, which is also the order of a rollout, and writes `after` and `restart`.
+/// Sorts the services by their dependencies, which is also the order of a rollout, and writes `after` and the roles.
 pub(super) fn order_services(
     project: &ComposeProject<'_>,
     mut services: Vec<ComposeService>,
 ) -> Option<Vec<ComposeService>> {
     let context = project.context;
     remove_missing_dependencies(context, &mut services);
-    let all = Vec::from_iter(services.iter().flat_map(|service| service.dependencies.clone()));
-    let is_failing_server =
-        |it: &ComposeService| it.restart == Some(RestartWhen::OnFailure) && it.draft.has("spec.ports");
-    let servers_restart_on_failure = services.iter().any(is_failing_server);
+    assign_roles(project, &mut services);
     let mut ordered: Vec<ComposeService> = Vec::new();
     let mut started = BTreeSet::new();
     while !services.is_empty() {
@@ -118,9 +115,6 @@ pub(super) fn order_services(
             return context.fail(services[0].draft.origin(), message, "remove a dependency");
         };
         let mut service = services.remove(next);
-        let awaited =
-            Vec::from_iter(all.iter().filter(|it| it.service == service.name).map(|it| it.condition));
-        choose_restart(context, &mut service, &awaited, servers_restart_on_failure);
         write_after(project, &mut service, &ordered);
         started.insert(service.name.clone());
         ordered.push(service);
@@ -146,60 +140,11 @@ fn remove_missing_dependencies(context: &ImportContext<'_>, services: &mut [Comp
     }
 }
 
-/// By default Compose restarts nothing, and does not tell servers from tasks. A cluster has to know which is which.
-/// `on-failure` usually marks a task, but it says nothing in a file that also uses it for a service with ports.
-fn choose_restart(
-    context: &ImportContext<'_>,
-    service: &mut ComposeService,
-    awaited: &[StartCondition],
-    servers_restart_on_failure: bool,
-) {
-    let at = service.draft.origin();
-    let is_server = !awaited.is_empty()
-        || service.draft.has("spec.ports")
-        || service.draft.has("health.exec")
-        || service.update.as_ref().is_some_and(|config| config.start_first.is_some());
-    let restart = match service.restart {
-        _ if service.is_job => RestartWhen::Never,
-        given if awaited.contains(&StartCondition::Completed) => given.unwrap_or(RestartWhen::Never),
-        Some(_) if awaited.contains(&StartCondition::Healthy) && service.is_step() => {
-            context.note(at, "it gets restart: always, because another service waits for it to be healthy");
-            RestartWhen::Always
-        }
-        Some(RestartWhen::OnFailure) if servers_restart_on_failure && is_server && service.is_step() => {
-            context.note(at, "it is taken for a server and gets restart: always; if it should run only once, write restart: \"no\"");
-            RestartWhen::Always
-        }
-        Some(given) => given,
-        None if is_server => {
-            context.note(
-                at,
-                "it is restarted whenever it exits; if it should run only once, add restart: \"no\"",
-            );
-            RestartWhen::Always
-        }
-        None => {
-            context.note(
-                at,
-                "it is restarted only after a failure; if it should keep running, add restart: always",
-            );
-            RestartWhen::OnFailure
-        }
-    };
-    service.restart = Some(restart);
-    let word = match restart {
-        RestartWhen::Always => "always",
-        RestartWhen::OnFailure => "on_failure",
-        RestartWhen::Never => "never",
-    };
-    service.draft.set_text("restart", word);
-}
-
 fn write_after(project: &ComposeProject<'_>, service: &mut ComposeService, earlier: &[ComposeService]) {
     let context = project.context;
     for Dependency { service: name, origin, condition, .. } in &service.dependencies {
         let Some(other) = earlier.iter().find(|other| other.name == *name) else { continue };
-        match (*condition == StartCondition::Completed, other.is_step()) {
+        match (*condition == StartCondition::Completed, other.role == ServiceRole::Step) {
             _ if other.is_job => {
                 let message = format!("{name} runs on a schedule, so nothing can wait for it");
                 context.refuse(origin, message, "remove the dependency");
@@ -210,19 +155,32 @@ fn write_after(project: &ComposeProject<'_>, service: &mut ComposeService, earli
                 context.note_about(origin, "dropped for the services without replicas", name);
             }
             (true, false) => {
-                let remedy = format!("give {name} restart: \"no\" and no healthcheck");
+                let remedy = format!(
+                    "make {name} a step with restart: \"no\" and no other role, or wait for another condition"
+                );
+                context.refuse(origin, format!("{name} is a server, which never completes"), remedy);
+            }
+            (false, true) if *condition == StartCondition::Healthy => {
+                let remedy = "wait for service_completed_successfully";
                 context.refuse(
                     origin,
-                    format!("{name} would count as ready before it has completed"),
+                    format!("{name} is a step, which ends instead of becoming healthy"),
                     remedy,
                 );
             }
-            (false, true) => {
+            (false, true) if service.is_job => {}
+            (false, true) if !other.draft.has("role") => {
                 let message = "dropped for services that may be servers or tasks; give them restart: always, or wait for service_completed_successfully";
                 context.note_about(origin, message, name);
             }
-            (true, true) | (false, false) => {
-                if *condition == StartCondition::Started && other.draft.has("health.exec") {
+            (true, true) | (false, _) => {
+                if *condition == StartCondition::Started && other.role == ServiceRole::Step {
+                    context.note_about(
+                        origin,
+                        "unlike in Compose, this waits until these steps have completed",
+                        name,
+                    );
+                } else if *condition == StartCondition::Started && other.draft.has("health.exec") {
                     context.note_about(
                         origin,
                         "unlike in Compose, this waits until these services are healthy",

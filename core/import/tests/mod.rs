@@ -10,6 +10,7 @@ mod references;
 mod refusals;
 mod releases;
 mod restriction;
+mod roles;
 mod unit;
 mod volumes;
 

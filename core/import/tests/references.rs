@@ -15,13 +15,13 @@ PAIR=NAMED=hush-d
 "#;
 
 fn translate(keys: &str, env: &str, deployed: Vec<ServiceSpec>) -> Result<Imported, String> {
-    let text = format!("services:\n  web:\n    image: a\n    {keys}\n");
+    let text = format!("services:\n  web:\n    image: a\n    restart: always\n    {keys}\n");
     let options = ImportOptions { level: Some(FeatureLevel::V0_14), deployed, ..default_options() };
     try_import(&[("compose.yaml", &text), (".env", env)], &options)
 }
 
 fn translate_plainly(keys: &str) -> Vec<ServiceSpec> {
-    let text = format!("services:\n  web:\n    image: a\n    {keys}\n");
+    let text = format!("services:\n  web:\n    image: a\n    restart: always\n    {keys}\n");
     let options = ImportOptions { level: Some(FeatureLevel::V0_13), ..default_options() };
     try_import(&[("compose.yaml", &text), (".env", ENV)], &options).unwrap().services
 }

@@ -101,7 +101,9 @@ impl ServiceSpec {
     /// Every value with its path. Configurations are keyed by name, so that a new version shows as one changed number.
     fn list_leaves(&self) -> Vec<(String, String)> {
         let mut leaves = self.to_yaml_value().leaf_values();
-        leaves.retain(|(path, _)| !path.starts_with("configs"));
+        leaves.retain(|(path, _)| !path.starts_with("configs") && path != "role");
+        // Recording a role changes nothing, so the role itself is compared.
+        leaves.push(("role".to_owned(), self.role().to_string()));
         let mut configs = Vec::new();
         for (at, config) in self.assets.configs.iter().enumerate() {
             // A rollback puts the earlier version of a secret before today's, for the variables that were removed since.

@@ -22,12 +22,13 @@ const MAX_RETRIES: u32 = 20;
 const MAX_HISTORY: u32 = 1_000;
 const YEAR: Millis = Millis(366 * DAY.0);
 /// The keys that only a service has, each with the alternative for a job.
-pub(super) const SERVICE_ONLY_KEYS: [(&str, &str); 8] = [
+pub(super) const SERVICE_ONLY_KEYS: [(&str, &str); 9] = [
     ("name", "job: is its name"),
     ("replicas", "write shards: for a run in parts"),
     ("exclusive", "overlap: says how many runs there may be at once"),
     ("needs", "placement.with runs a job only where a service runs"),
     ("restart", "write retries: 2"),
+    ("role", "job: makes it a job"),
     ("health", "write timeout: for a run that hangs"),
     ("update", "the next attempt takes the new version"),
     ("on_isolation", "priority: critical keeps a run going on a node that is cut off"),

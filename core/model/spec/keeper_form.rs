@@ -177,8 +177,10 @@ fn find_allowed_loss(spec: &ServiceSpec) -> Option<Millis> {
 /// What the importer gives to the stack of these services: of each key, the value that protects all of them.
 fn merge_protection(services: &[&ServiceSpec]) -> Option<StatePolicy> {
     let loss = services.iter().copied().filter_map(find_allowed_loss).min().unwrap_or(Millis(0));
-    let is_cache =
-        loss == ANY_LOSS && services.iter().all(|it| it.is_step() || find_allowed_loss(it).is_some());
+    let is_cache = loss == ANY_LOSS
+        && services
+            .iter()
+            .all(|it| it.role() != super::ServiceRole::Server || find_allowed_loss(it).is_some());
     let limit = Some(loss).filter(|loss| ![Millis(0), ANY_LOSS].contains(loss));
     let pauses = services.iter().filter_map(|spec| Some(spec.state.capture()?.0));
     let pause = pauses.filter(|pause| *pause != DEFAULT_PAUSE).max().unwrap_or(DEFAULT_PAUSE);

@@ -49,6 +49,7 @@ mod relation_rules;
 mod relations;
 mod resources;
 mod restart;
+mod role;
 mod route;
 mod runtime;
 mod secrets;
@@ -64,6 +65,7 @@ mod volumes;
 mod workload;
 #[cfg(test)]
 mod workload_tests;
+mod written_data;
 #[cfg(test)]
 mod written_tests;
 
@@ -104,6 +106,7 @@ pub use relation_rules::{RelationError, check_relations};
 pub use relations::{KeeperOrder, Relations};
 pub use resources::Resources;
 pub use restart::{MoveAfter, RestartPolicy, RestartWhen};
+pub use role::ServiceRole;
 pub use route::{MAX_PAGE_BYTES, RoutePolicy};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

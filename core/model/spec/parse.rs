@@ -239,6 +239,7 @@ pub(super) fn parse_service_document(
     let spec = front::add_front(&map, spec)?;
     let spec = primary::add_primary(&map, spec, defaults.knows_auto_sync)?;
     let spec = super::private_ports::add_listen(&map, spec)?;
+    let spec = if is_job { spec } else { super::role::add_role(&map, spec)? };
     if let Some((why, remedy)) = spec.find_start_first_conflict(is_exclusive) {
         return map
             .get("update")?

@@ -82,12 +82,6 @@ impl ServiceSpec {
         if self.is_on_every_node() { "on every node".to_owned() } else { format!("x{}", self.replicas) }
     }
 
-    /// True if the service runs to completion, so that others wait for its end. Without a health check it would count
-    /// as healthy while it is still at work.
-    pub fn is_step(&self) -> bool {
-        self.restart.when != RestartWhen::Always && self.health.check.is_none()
-    }
-
     /// True if an instance writes data to its host.
     pub fn keeps_data_on_host(&self) -> bool {
         self.writes_to_host_folder()

@@ -96,10 +96,11 @@ fn check_kinds(spec: &ServiceSpec, find: FindSpec<'_, '_>) -> Result<(), Relatio
             let remedy = "a step such as a migration is a service: write name: in place of job:, and restart: on_failure";
             return refuse(spec, format!("{name} {}, which is a job", relations.describe(target)), remedy);
         }
-        if other.is_step() && (relations.needs.contains(target) || relations.is_with(target)) {
-            let remedy = format!(
-                "write after: [{target}] instead; if {target} keeps running, give it a health check or restart: always"
-            );
+        if other.role() == super::ServiceRole::Step
+            && (relations.needs.contains(target) || relations.is_with(target))
+        {
+            let remedy =
+                format!("write after: [{target}] instead; if {target} keeps running, give it role: server");
             return refuse(
                 spec,
                 format!("{name} {}, which runs to completion", relations.describe(target)),

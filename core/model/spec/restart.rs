@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::field_values::parse_duration_range;
-use crate::document::{Field, Fields, KeyDoc, YamlMapBuilder, YamlValue, key, yaml_choice, yaml_unquoted};
+use crate::document::{Field, Fields, KeyDoc, YamlMapBuilder, YamlValue, key, yaml_text, yaml_unquoted};
 use crate::units::{DAY, Millis};
 
 const POLICY_NAMES: [(&str, RestartWhen); 3] =
@@ -15,6 +15,16 @@ pub enum RestartWhen {
     Always,
     OnFailure,
     Never,
+}
+
+impl RestartWhen {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Always => "always",
+            Self::OnFailure => "on_failure",
+            Self::Never => "never",
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,7 +129,7 @@ fn parse_move_after(field: &Field<'_>) -> Option<MoveAfter> {
 pub(super) fn restart_yaml(restart: RestartPolicy) -> YamlValue {
     let backoff = format!("{}..{}", restart.backoff_min, restart.backoff_max);
     let mut out = YamlMapBuilder::default();
-    out.insert("policy", yaml_choice(&POLICY_NAMES, &restart.when));
+    out.insert("policy", yaml_text(restart.when.name()));
     out.insert("backoff", yaml_unquoted(backoff));
     let failures =
         restart.move_after.map(|it| it.failures().map_or_else(|| "never".to_owned(), |n| n.to_string()));

@@ -40,7 +40,7 @@ macro_rules! visibility {
 // follows its own row. So a new section belongs under `filtered`, even if it has no secret yet.
 visibility! {
     ServiceSpec {
-        shown: name group labels runbook image_pin replicas exclusive priority keep_on_isolation patience starts_first overlaps
+        shown: name group labels runbook recorded_role image_pin replicas exclusive priority keep_on_isolation patience starts_first overlaps
             origin run listen stack;
         filtered: workload container ports addresses assets hooks state job primary database resources placement
             relations health stop restart update machine front route

@@ -11,9 +11,9 @@ use super::relations::{self, insert_start_order, parse_replicas};
 use super::{
     ContainerOptions, ExecutorKind, HealthPolicy, HookStep, Hooks, JobPolicy, KeeperData, NamedPorts,
     Placement, PrimaryPolicy, Priority, Relations, Resources, RestartPolicy, RoutePolicy, ServiceAssets,
-    StackSpec, StatePolicy, StopPolicy, UpdatePolicy, Workload, address, assets, container,
+    ServiceRole, StackSpec, StatePolicy, StopPolicy, UpdatePolicy, Workload, address, assets, container,
     container_options, database, front_keys, health, hooks, job, machine, mounts, placement, ports, primary,
-    resources, restart, route, runtime, stack, state, stop, unit, update,
+    resources, restart, role, route, runtime, stack, state, stop, unit, update,
 };
 use crate::address::FloatingAddress;
 use crate::database::DatabaseSpec;
@@ -43,6 +43,8 @@ pub struct ServiceSpec {
     /// What the operator on call should read or do first.
     pub runbook: Option<String>,
 
+    /// Set only if the other keys allow either role. See [`Self::role`].
+    pub recorded_role: Option<ServiceRole>,
     /// The executor, and what it runs.
     pub workload: Workload,
     /// The options of a container, unless all have their defaults. See [`Self::container_options`].
@@ -139,6 +141,7 @@ impl ServiceSpec {
             group: None,
             labels: BTreeMap::new(),
             runbook: None,
+            recorded_role: None,
             workload,
             container: None,
             machine: None,
@@ -267,6 +270,7 @@ pub(super) const KEYS: &[&[KeyDoc]] = &[
     stop::KEYS,
     assets::KEYS,
     restart::KEYS,
+    role::KEYS,
     update::KEYS,
     &[
         key("group", "name", "none", "group: shop", "Group of the service. Services in a group are rolled out together, and share a quota and maintenance windows").rank(24),
@@ -315,6 +319,7 @@ pub(super) fn plain_keys_yaml(spec: &ServiceSpec, sections: YamlMapBuilder) -> Y
     let mut out = YamlMapBuilder::default();
     out.insert("name", yaml_text(&spec.name));
     out.insert_if_some("group", spec.group.as_ref().map(yaml_text));
+    out.insert_if_some("role", spec.recorded_role.map(yaml_text));
     out.insert("executor", yaml_text(spec.workload.executor_kind()));
     out.insert("priority", yaml_text(spec.priority));
     out.insert("replicas", yaml_unquoted(spec.format_replicas()));

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::relation_rules::refuse;
 use super::state::DEFAULT_STATE_DIR;
-use super::{KeeperOrder, RelationError, RestartWhen, ServiceSpec, Volume, Workload};
+use super::{KeeperOrder, RelationError, RestartWhen, ServiceRole, ServiceSpec, Volume, Workload};
 use crate::ids::{ServiceName, Token};
 use crate::stack_volumes::{MountPoint, name_image_path};
 
@@ -146,7 +146,7 @@ impl ServiceSpec {
     /// True if the service gets a state folder once a node finds a `VOLUME` in its image. Work that runs only once does
     /// not: it often borrows a server's image for a client program, and would then wait for an empty folder.
     pub fn may_adopt_image_volumes(&self) -> bool {
-        let runs_once = self.restart.when == RestartWhen::Never && self.is_step();
+        let runs_once = self.restart.when == RestartWhen::Never && self.allows_either_role();
         self.container_options().keep_image_volumes
             && self.state.dir.is_none()
             && self.job.is_none()
@@ -209,7 +209,7 @@ fn check_keeper_order<'a>(
             "remove starts",
         );
     };
-    if !spec.is_step() {
+    if spec.role() == ServiceRole::Server {
         let because = format!("{name} keeps running, and only a step can start without waiting for {keeper}");
         return refuse(spec, because, "remove starts, or write restart: on_failure and no health check");
     }

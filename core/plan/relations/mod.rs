@@ -16,6 +16,6 @@ pub(crate) mod stop_order;
 use quorate_model::ids::ServiceName;
 use quorate_state::plan_report::{RelationWait, WaitCause};
 
-fn wait_for(service: &ServiceName, detail: RelationWait) -> WaitCause {
+pub(crate) fn wait_for(service: &ServiceName, detail: RelationWait) -> WaitCause {
     WaitCause::Relation { service: service.clone(), detail: detail.into() }
 }

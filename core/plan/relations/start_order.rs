@@ -1,7 +1,7 @@
 //! Decides whether the services that an instance starts after are ready.
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{ServiceRole, ServiceSpec};
 use quorate_state::plan_report::{RelationWait, Throttle, Unreadiness, WaitCause, WaitReason};
 use quorate_state::{Claim, MigrationPhase, ServiceRecord};
 
@@ -87,7 +87,7 @@ fn explain_unready(
     if !is_needed && !ctx.state.is_start_gated_by(&spec.name, other) {
         return None;
     }
-    let awaits_end = other.spec.is_step() && !is_needed;
+    let awaits_end = other.spec.role() == ServiceRole::Step && !is_needed;
     let is_unawaited = spec.find_unawaited_keeper() == Some(name);
     // An instance that is being verified after a move may still be rolled back. A stack is verified by its members.
     let may_roll_back = |slot: &SlotId| {

@@ -47,11 +47,12 @@ mod recent_past;
 mod relations;
 pub(crate) mod release_outcomes;
 pub(crate) mod release_pairs;
+pub(crate) mod release_roles;
 pub(crate) mod release_steps;
 mod releases;
 mod shutdowns;
 mod sick_hosts;
-mod stack_members;
+pub(crate) mod stack_members;
 mod standby_copies;
 mod start_first;
 mod view_catalogue;
@@ -330,6 +331,8 @@ impl InvariantCheckers {
         if !excused.contains(&host) {
             let single = self.stack_files.check_start(&hosts[host], process);
             self.name_breach("no_member_runs_under_two_names", single)?;
+            let alone = self.stack_files.check_writers(&hosts[host], process);
+            self.name_breach("no_data_have_two_writers_unasked", alone)?;
         }
         if jobs::is_attempt(process) {
             ctx.count_event(CoverageEvent::JobAttempts);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{Revision, ServiceName, SlotId, Token};
 use quorate_model::observation::ExitKind;
-use quorate_model::spec::Relations;
+use quorate_model::spec::{Relations, ServiceRole};
 use quorate_state::command::Command;
 use quorate_state::plan_report::Plan;
 use quorate_state::{Claim, Hold, ServiceRecord, State};
@@ -112,7 +112,7 @@ impl RelationHistory {
                 .flat_map(|it| deployed_relations(it).prerequisites());
             for other in prerequisites.filter_map(|other| state.services.get(other)) {
                 let name = &other.spec.name;
-                let is_ready = if other.spec.is_step() {
+                let is_ready = if other.spec.role() == ServiceRole::Step {
                     self.completed.contains(name)
                 } else {
                     state.replica_slots(other).chain(state.wanted_spare(name)).any(|it| has_run_lately(&it))

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::{GroupName, ServiceName, SlotId, Token};
+use quorate_model::spec::ServiceRole;
 use quorate_state::command::Command;
 use quorate_state::{Claim, State};
 
@@ -23,7 +24,7 @@ impl StepChecker {
         asked: Option<&Command>,
         hosts: &[SimHost],
     ) -> CheckResult {
-        let steps = before.services.iter().filter(|(_, service)| service.spec.is_step() && !service.is_job());
+        let steps = before.services.iter().filter(|(_, service)| service.spec.role() == ServiceRole::Step);
         for (slot, claim) in steps.flat_map(|(name, _)| before.claims_of(name)) {
             let name = &slot.service;
             let key = (slot.clone(), claim.token);
@@ -84,11 +85,7 @@ pub(crate) fn check_rollback(before: &State, after: &State, project: &GroupName)
         let slot = name.first_slot();
         let was_due = before.is_slot_wanted(&slot)
             && before.services.get(name).is_some_and(|old| old.version == step.version);
-        if step.spec.is_step()
-            && after.referrers.contains_key(name)
-            && after.is_slot_wanted(&slot)
-            && !was_due
-        {
+        if after.project_role_of(step) == ServiceRole::Step && after.is_slot_wanted(&slot) && !was_due {
             return Err(format!("the rollback of {project} runs {name}"));
         }
     }

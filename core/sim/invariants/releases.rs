@@ -6,6 +6,7 @@ use quorate_model::ids::{Revision, ServiceName};
 use quorate_state::command::{Actor, Command, Proposal};
 use quorate_state::{ReleaseFate, State};
 
+use super::release_roles::{ServerChecker, check_roles};
 use super::release_steps::StepChecker;
 use super::{release_outcomes, release_steps};
 use crate::CoverageEvent;
@@ -21,6 +22,7 @@ type Verdicts = Vec<(&'static str, CheckResult)>;
 #[derive(Clone, Default)]
 pub(super) struct ReleaseHistory {
     steps: StepChecker,
+    servers: ServerChecker,
     /// The services that were changed singly since a release last named them.
     pub(super) edited: BTreeSet<ServiceName>,
     /// The services that have had several replicas, which may rightly be on several hosts.
@@ -72,6 +74,13 @@ impl ReleaseHistory {
     ) -> Verdicts {
         let finished = self.steps.check_change(before, after, asked, hosts);
         let mut verdicts = vec![("no_step_is_cut_short_unasked", finished)];
+        if ctx.has_releases {
+            verdicts.push(("a_member_has_the_role_of_its_program", check_roles(after, ctx)));
+            verdicts.push((
+                "no_release_stops_its_own_server",
+                self.servers.check_change(before, after, asked, ctx),
+            ));
+        }
         if let Some(Command::RollBack { service, to }) = asked
             && let Some(project) = before.find_project(service)
             && before.releases_of(&project).next().is_some()

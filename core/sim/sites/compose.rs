@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use quorate_import::{ForeignFormat, ImportOptions, InputFile, import_files};
 use quorate_model::ids::{GroupName, ServiceName};
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{ServiceRole, ServiceSpec};
 use quorate_state::State;
 
+use super::loose_services::{DEPENDANT, LooseServices, SERVER_NAMES, STEP_NAMES};
 use crate::CoverageEvent;
 use crate::host::images::ImageFlaw;
 use crate::random::SimRandom;
@@ -49,6 +50,7 @@ pub(super) struct ComposeProject {
     max_loss: Option<&'static str>,
     has_backups: bool,
     pub(super) shipping: Shipping,
+    pub(super) loose: Option<LooseServices>,
 }
 
 impl ComposeProject {
@@ -64,6 +66,7 @@ impl ComposeProject {
             max_loss: Some("5m"),
             has_backups: false,
             shipping: Shipping::default(),
+            loose: None,
         }
     }
 
@@ -90,13 +93,24 @@ impl ComposeProject {
         };
     }
 
+    /// Gives a project that is to have loose services its first ones.
+    pub(super) fn draw_loose_services(&mut self, random: &mut SimRandom) {
+        if let Some(loose) = &mut self.loose {
+            *loose = LooseServices::draw(random, self.shipping.is_stateless);
+        }
+    }
+
     pub(super) fn group(&self) -> Option<GroupName> {
         self.name.parse().ok()
     }
 
     /// The step and the job, which end by themselves.
     pub(super) fn list_possible_tasks(&self) -> Vec<ServiceName> {
-        [STEP, JOB].iter().filter_map(|name| format!("{}-{name}", self.name).parse().ok()).collect()
+        [STEP, JOB]
+            .iter()
+            .chain(self.loose.iter().flat_map(|_| &STEP_NAMES))
+            .filter_map(|name| format!("{}-{name}", self.name).parse().ok())
+            .collect()
     }
 
     /// Gives everything but the database a new tag.
@@ -105,9 +119,24 @@ impl ComposeProject {
         self.shipping.flaw = flaw;
     }
 
+    #[cfg(test)]
+    pub(super) fn upgrade_database(&mut self, flaw: ImageFlaw) {
+        self.database_release += 1;
+        self.shipping.flaw = Some(("rows", flaw));
+    }
+
     /// Makes the edit for the next release, and says which.
     pub(super) fn draw_release(&mut self, random: &mut SimRandom) -> Option<CoverageEvent> {
         self.shipping.flaw = None;
+        if let Some(loose) = &mut self.loose
+            && random.has_chance(60)
+        {
+            let edit = loose.draw_edit(random);
+            if random.has_chance(50) {
+                self.draw_upgrade(random);
+            }
+            return Some(edit);
+        }
         self.shipping.starts_first ^= random.has_chance(5);
         self.shipping.has_step ^= random.has_chance(5);
         if random.has_chance(35) { self.draw_edit(random) } else { Some(self.draw_upgrade(random)) }
@@ -138,6 +167,7 @@ impl ComposeProject {
 
     pub(super) fn list_possible_members(&self) -> Vec<ServiceName> {
         let names = DATABASE_NAMES.into_iter().chain(OTHER_SERVICES.map(|(name, _)| name));
+        let names = names.chain(self.loose.iter().flat_map(|_| SERVER_NAMES.into_iter().chain([DEPENDANT])));
         names.filter_map(|name| format!("{}-{name}", self.name).parse().ok()).collect()
     }
 
@@ -178,7 +208,8 @@ impl ComposeProject {
     pub(super) fn import(&self, state: &State) -> Option<Vec<Arc<ServiceSpec>>> {
         let deployed = state.services.values().map(|service| ServiceSpec::clone(&service.spec)).collect();
         let options = ImportOptions { deployed, ..ImportOptions::default() };
-        let file = InputFile { path: String::new(), text: self.write_file() };
+        let file = InputFile { path: String::new(), text: self.write_file(state) };
+        let options = ImportOptions { allows_any_node: self.loose.is_some(), ..options };
         let imported = import_files(ForeignFormat::Compose, &[file], &options, None).ok()?;
         Some(imported.services.into_iter().map(Arc::new).collect())
     }
@@ -188,15 +219,22 @@ impl ComposeProject {
         format!("image: '{image}:{release}{}'", flaw.map_or("", |(_, flaw)| flaw.tag_suffix()))
     }
 
-    fn write_mount(&self, volume: &str) -> String {
-        if self.shipping.is_stateless { String::new() } else { format!(", volumes: ['{volume}:/{volume}']") }
+    fn write_mount(&self, volume: &str, image: &str) -> String {
+        let own = (!self.shipping.is_stateless).then(|| format!("'{volume}:/{volume}'"));
+        let spool = self
+            .loose
+            .iter()
+            .filter(|it| it.has_app_mount && image == "app")
+            .map(|it| it.write_spool().to_owned());
+        let mounts = Vec::from_iter(own.into_iter().chain(spool)).join(", ");
+        if mounts.is_empty() { mounts } else { format!(", volumes: [{mounts}]") }
     }
 
     /// The keys of a service that keeps running.
     fn write_server(&self, image: &str, release: u32, volume: &str) -> String {
         let mut keys = self.write_image(image, release);
         keys.push_str(", restart: always, stop_grace_period: 500ms");
-        keys.push_str(&self.write_mount(volume));
+        keys.push_str(&self.write_mount(volume, image));
         let starts_first = self.shipping.starts_first && image == "app";
         let fails_check = self.shipping.flaw == Some((image, ImageFlaw::FailsCheck));
         if fails_check || (self.has_health_check && (image == "rows" || starts_first)) {
@@ -214,7 +252,7 @@ impl ComposeProject {
         keys
     }
 
-    fn write_file(&self) -> String {
+    fn write_file(&self, state: &State) -> String {
         let database = DATABASE_NAMES[self.renamings % DATABASE_NAMES.len()];
         let condition = if self.has_health_check { "service_healthy" } else { "service_started" };
         let keys = self.write_server("rows", self.database_release, "rows");
@@ -231,8 +269,16 @@ impl ComposeProject {
         }
         if self.shipping.has_job {
             let image = self.write_image(JOB, self.other_release);
-            let mount = self.write_mount("files");
+            let mount = self.write_mount("files", JOB);
             let _ = writeln!(text, "  {JOB}: {{{image}{mount}, x-quorate: {{schedule: every 3s}}}}");
+        }
+        if let Some(loose) = &self.loose {
+            let is_deployed_step = |name: &str| {
+                let name = format!("{}-{name}", self.name).parse().ok();
+                name.and_then(|name| state.services.get(&name))
+                    .is_some_and(|it| it.spec.role() == ServiceRole::Step)
+            };
+            text.push_str(&loose.write_services(self.other_release, CHECK, &is_deployed_step));
         }
         if self.shipping.is_stateless {
             return text;
@@ -240,7 +286,10 @@ impl ComposeProject {
         let copies = self.max_loss.map(|max_loss| format!("copies: 1, every: 1s, max_loss: {max_loss}"));
         let backup = self.has_backups.then(|| "backup: 's3:https://s3.example.org/site'".to_owned());
         let keys = Vec::from_iter(copies.into_iter().chain(backup)).join(", ");
-        let _ = writeln!(text, "volumes: {{rows: {{}}, files: {{}}, jobs: {{}}}}\nx-quorate: {{{keys}}}");
+        let _ = writeln!(
+            text,
+            "volumes: {{rows: {{}}, files: {{}}, jobs: {{}}, spool: {{}}}}\nx-quorate: {{{keys}}}"
+        );
         text
     }
 }

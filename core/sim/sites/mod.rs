@@ -6,6 +6,7 @@
 pub(crate) mod bugs;
 pub(crate) mod commands;
 mod compose;
+mod loose_services;
 pub(crate) mod operator;
 pub(crate) mod release_faults;
 #[cfg(test)]
@@ -22,6 +23,7 @@ use quorate_model::observation::ExecutorFact;
 use quorate_model::spec::{ExecutorKind, SpecDefaults, parse_services};
 
 use self::compose::ComposeProject;
+use self::loose_services::LooseServices;
 use self::operator::SiteOperator;
 use crate::faults::SimFault;
 use crate::host::process::ServiceBehaviour;
@@ -39,6 +41,8 @@ pub(crate) const FIRST_RELEASE_SEED: u64 = 5_000_000;
 const FIRST_REPOSITORY_SEED: u64 = 6_000_000;
 /// From this seed on, operators open one-off containers.
 const FIRST_CONSOLE_SEED: u64 = 7_900_000;
+/// From this seed on, projects have [`loose_services`]. Tests name seeds from the whole range below it.
+const FIRST_LOOSE_SEED: u64 = 1 << 32;
 const FRONT_FILE: &str = "name: front\nfront: {role: every_node}\nstop: {grace: 500ms}\n---\n\
                           name: front-issuer\nfront: {role: issuer}\nstop: {grace: 500ms}\n\
                           state: {copies: 1, every: 1s, max_loss: all}";
@@ -61,6 +65,11 @@ pub(crate) fn set_up_site(seed: u64, setup: &mut WorldSetup) -> SiteOperator {
     setup.services.retain(|spec| spec.has_primary() || random.has_chance(10));
     let names: &[&'static str] = if random.has_chance(20) { &["shop", "blog"] } else { &["shop"] };
     let mut projects = Vec::from_iter(names.iter().map(|name| ComposeProject::draw(name, &mut random)));
+    if seed >= FIRST_LOOSE_SEED {
+        for project in &mut projects {
+            project.loose = Some(LooseServices::default());
+        }
+    }
     for name in projects.iter().flat_map(ComposeProject::list_possible_members) {
         let behaviour = ServiceBehaviour {
             ready_ms: random.draw_between(20, 400),
@@ -76,6 +85,7 @@ pub(crate) fn set_up_site(seed: u64, setup: &mut WorldSetup) -> SiteOperator {
     if seed >= FIRST_RELEASE_SEED {
         for project in &mut projects {
             project.draw_shipping(&mut random);
+            project.draw_loose_services(&mut random);
             for name in project.list_possible_tasks() {
                 let behaviour = ServiceBehaviour {
                     work_ms: random.draw_between(200, 1_000),

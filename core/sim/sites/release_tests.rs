@@ -1,20 +1,25 @@
 //! Tests the sites that deploy by releases, and shows each checker of releases a history that it has to reject.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use quorate_model::ids::{GroupName, Revision};
+use quorate_model::spec::ServiceRole;
 use quorate_model::units::WallMs;
 use quorate_state::command::{Actor, Command, Proposal};
 use quorate_state::{ReleaseFate, State};
 
 use super::compose::{ComposeProject, STEP};
+use super::loose_services::LooseServices;
 use super::release_faults::STAGES;
 use super::releases::{DeployFlags, build_deploy, find_newest_fate};
 use super::tests::{build_world, name};
-use super::{FIRST_CONSOLE_SEED, FIRST_RELEASE_SEED, FIRST_REPOSITORY_SEED};
+use super::{FIRST_CONSOLE_SEED, FIRST_LOOSE_SEED, FIRST_RELEASE_SEED, FIRST_REPOSITORY_SEED};
 use crate::host::images::ImageFlaw;
-use crate::host::process::ServiceBehaviour;
+use crate::host::process::{ServiceBehaviour, SimProcess};
+use crate::invariants::release_roles::{ServerChecker, check_roles};
 use crate::invariants::release_steps::StepChecker;
+use crate::invariants::stack_members::StackFiles;
 use crate::invariants::{release_outcomes, release_pairs, release_steps};
 use crate::operator::newest_state;
 use crate::random::SimRandom;
@@ -32,13 +37,18 @@ struct Shop {
 
 impl Shop {
     fn new() -> Self {
+        Self::with(|_| {})
+    }
+
+    fn with(edit: impl FnOnce(&mut ComposeProject)) -> Self {
         let mut world = build_world(Script::new(ClusterShape::default(), &[]), PlantedBugs::default());
         world.ctx.has_releases = true;
         let step = ServiceBehaviour { work_ms: 400, ..ServiceBehaviour::default() };
-        world.ctx.behaviours.insert(name("shop-migrate"), step);
+        world.ctx.behaviours.extend(["shop-migrate", "shop-seed"].map(|it| (name(it), step)));
         let mut project = ComposeProject::new("shop");
         project.shipping.has_step = true;
         project.shipping.starts_first = true;
+        edit(&mut project);
         let mut shop = Self { world, project, group: "shop".parse().unwrap() };
         shop.run_until(|shop| shop.world.ctx.now_us > 2_500_000);
         shop.begin_release(None);
@@ -68,6 +78,28 @@ impl Shop {
         let deploy = build_deploy(&self.project, self.state(), DeployFlags::default()).unwrap();
         self.world.operator.add_request(&mut self.world.ctx, deploy, None);
         self.await_fate(ReleaseFate::Running)
+    }
+
+    /// Sends a request, and waits for the release that it begins.
+    fn request(&mut self, command: Command) -> State {
+        let newest = |shop: &Self| shop.state().releases_of(&shop.group).next().map(|(number, _)| number);
+        let known = newest(self);
+        self.world.operator.add_request(&mut self.world.ctx, command, None);
+        self.run_until(|shop| newest(shop) != known)
+    }
+
+    fn deploy(&mut self, flags: DeployFlags) -> State {
+        self.request(build_deploy(&self.project, self.state(), flags).unwrap())
+    }
+
+    fn find_process(&self, service: &str) -> Option<(usize, &SimProcess)> {
+        let hosts = self.world.hosts.iter();
+        let mut all = hosts.flat_map(|host| host.processes.iter().map(|process| (host.index, process)));
+        all.find(|(_, process)| process.slot.service == name(service))
+    }
+
+    fn loose(&mut self) -> &mut LooseServices {
+        self.project.loose.as_mut().unwrap()
     }
 }
 
@@ -207,4 +239,90 @@ fn the_files_of_a_site_with_a_front_are_accepted() {
     project.shipping.is_routed = true;
     let specs = project.import(&State::default()).unwrap();
     assert!(specs.iter().any(|spec| spec.labels.contains_key(quorate_model::routes::HOST_LABEL)));
+}
+
+#[test]
+fn sites_whose_services_are_edited_break_no_invariant() {
+    let mut report = SeedsReport::default();
+    for seed in FIRST_LOOSE_SEED..FIRST_LOOSE_SEED + 20 {
+        report.add_outcome(run(seed, &SimOptions { site: true, ..SimOptions::default() }));
+    }
+    let broken = Vec::from_iter(report.violations.iter().map(|it| (it.seed, &it.invariant, &it.detail)));
+    assert!(broken.is_empty(), "{broken:#?}");
+    for event in
+        [CoverageEvent::LooseServicesEdited, CoverageEvent::MountsPassedOn, CoverageEvent::ReleasesRestored]
+    {
+        assert!(report.counts.contains_key(&event), "{event} never happened");
+    }
+}
+
+/// A project without volumes, whose server `cache` has no `restart` and writes to a folder of the host.
+fn build_shop_with_cache() -> Shop {
+    Shop::with(|project| {
+        let mut loose = LooseServices { is_spool_on_host: true, ..LooseServices::default() };
+        (loose.server.is_present, loose.server.has_mount) = (true, true);
+        project.shipping.is_stateless = true;
+        project.loose = Some(loose);
+    })
+}
+
+#[test]
+fn a_server_outlives_the_rollback_of_its_dependant_and_a_wrong_stop_or_role_is_found() {
+    let mut shop = build_shop_with_cache();
+    let token = shop.find_process("shop-cache").unwrap().1.token;
+    shop.loose().server.has_dependant = true;
+    shop.deploy(DeployFlags::default());
+    let before = shop.await_fate(ReleaseFate::Done);
+    shop.request(Command::RollBack { service: name("shop"), to: None });
+    let mut after = shop.run_until(|shop| shop.find_process("shop-mail").is_none());
+    assert_eq!(shop.find_process("shop-cache").unwrap().1.token, token);
+
+    let ctx = &shop.world.ctx;
+    assert_eq!(ServerChecker::default().check_change(&before, &after, None, ctx), Ok(()));
+    assert_eq!(check_roles(&after, ctx), Ok(()));
+    after.services.update(&name("shop-cache"), |cache| {
+        cache.stopped = true;
+        Arc::make_mut(&mut cache.spec).recorded_role = Some(ServiceRole::Step);
+    });
+    assert!(ServerChecker::default().check_change(&before, &after, None, ctx).is_err());
+    assert!(check_roles(&after, ctx).is_err());
+}
+
+#[test]
+fn a_renamed_server_takes_a_folder_of_the_host_alone_and_a_second_writer_is_found() {
+    let mut shop = build_shop_with_cache();
+    let former = shop.find_process("shop-cache").unwrap().1.clone();
+    shop.loose().rename_server();
+    shop.deploy(DeployFlags::default());
+    shop.await_fate(ReleaseFate::Done);
+    assert!(shop.find_process("shop-cache").is_none());
+    let (host, _) = shop.find_process("shop-redis").unwrap();
+    assert!(StackFiles::default().check_writers(&shop.world.hosts[host], &former).is_err());
+}
+
+#[test]
+fn a_folder_passes_to_a_running_server_and_back() {
+    let mut shop = build_shop_with_cache();
+    (shop.loose().server.has_mount, shop.loose().has_app_mount) = (false, true);
+    shop.project.upgrade(Some(("app", ImageFlaw::FailsCheck)));
+    shop.deploy(DeployFlags::default());
+    shop.await_fate(ReleaseFate::TakenBack);
+    shop.run_until(|shop| {
+        shop.find_process("shop-cache").is_some_and(|(_, it)| it.spec.writes_shareable_data())
+    });
+}
+
+#[test]
+fn a_failed_server_that_has_left_the_file_is_no_part_of_a_later_release() {
+    let mut shop = Shop::with(|project| project.shipping.is_stateless = true);
+    shop.project.upgrade_database(ImageFlaw::Crashes);
+    shop.deploy(DeployFlags::default());
+    shop.project.rename_database();
+    shop.project.upgrade(None);
+    shop.deploy(DeployFlags { prunes: true, replaces: true, data: None });
+    shop.project.upgrade(None);
+    shop.deploy(DeployFlags { prunes: false, replaces: true, data: None });
+    let done = shop.await_fate(ReleaseFate::Done);
+    let (number, release) = done.current_release(&shop.group).unwrap();
+    assert_eq!((number, release.members.contains_key(&name("shop-db"))), (4, false));
 }

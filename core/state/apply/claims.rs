@@ -69,7 +69,7 @@ impl EntryApplier<'_> {
         }
         self.check_slot_is_free(slot, node, service)?;
         self.check_partner_slot(slot, node)?;
-        self.check_membership(service)?;
+        self.check_membership(service, *version)?;
         if operation.is_none() {
             self.check_release_turn(slot, *version)?;
         }

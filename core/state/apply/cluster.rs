@@ -57,6 +57,7 @@ impl EntryApplier<'_> {
             let kept_disks = self.state.level >= FeatureLevel::V0_12;
             if level >= FeatureLevel::V0_14 && self.state.level < FeatureLevel::V0_14 {
                 self.record_plain_texts();
+                self.record_roles();
             }
             self.state.level = level;
             if self.state.records_data() && !recorded_data {

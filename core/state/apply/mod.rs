@@ -75,6 +75,7 @@ mod release_rollback;
 mod release_turns;
 mod releases;
 mod restores;
+mod roles;
 mod rollouts;
 mod routes;
 mod runs;

@@ -2,6 +2,7 @@
 
 use quorate_formats::events::describe_skipped_rebalance;
 use quorate_model::ids::ServiceName;
+use quorate_model::spec::ServiceRole;
 
 use super::{CommandResult, EntryApplier, limits, truncate_text};
 use crate::command::RebalanceStep;
@@ -52,7 +53,7 @@ fn is_rebalanced_by_default(state: &State, service: &ServiceRecord) -> bool {
     let is_cheap_to_move = service.wanted_count() > 1
         && !(service.exclusive
             || spec.keeps_data_on_host()
-            || spec.is_step()
+            || spec.role() != ServiceRole::Server
             || state.carries_others(&spec.name));
     is_cheap_to_move || spec.relations().auto_rebalance
 }

@@ -1,8 +1,9 @@
 //! Takes an unfinished release back, and deploys an earlier one again. Neither runs a step or changes data.
 
 use quorate_formats::sentences::describe_request;
-use quorate_model::ids::{GroupName, SlotId};
+use quorate_model::ids::{GroupName, ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
+use quorate_model::spec::ServiceRole;
 
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::ReleaseOrder;
@@ -85,6 +86,10 @@ impl EntryApplier<'_> {
             entry.delete_members(rollback.removed.clone());
             entry.restore_members(&rollback, because)?;
             entry.delete_members(rollback.removed.clone());
+            // The release may have tried an unchanged step again.
+            if entry.state.level >= FeatureLevel::V0_14 {
+                candidate.changes.keys().try_for_each(|name| entry.keep_step_from_running(name))?;
+            }
             // A stopped step has been aborted, and is complete again. Any other service stays as its operator left it.
             for (name, member) in &rollback.members {
                 let was_stopped = before.services.get(name).is_some_and(|service| service.stopped);
@@ -147,15 +152,20 @@ impl EntryApplier<'_> {
         })?;
         for (name, member) in &rollback.members {
             self.restore_completed_runs(member);
-            let is_step =
-                member.spec.job.is_none() && member.spec.is_step() && self.state.referrers.contains_key(name);
-            // Without a completed run to return to, only a stop keeps a step from running.
-            if is_step && self.state.is_slot_wanted(&name.first_slot()) {
-                self.stop_service(name)?;
-                self.change_member(name, |change| change.turn = ReleaseTurn::Through);
-            }
+            self.keep_step_from_running(name)?;
         }
         Ok(reply)
+    }
+
+    /// Without a completed run to return to, only a stop keeps a step from running.
+    fn keep_step_from_running(&mut self, name: &ServiceName) -> Result<(), Rejection> {
+        let state = &*self.state;
+        let service = state.services.get(name).filter(|_| state.is_slot_wanted(&name.first_slot()));
+        if service.is_some_and(|service| state.project_role_of(service) == ServiceRole::Step) {
+            self.stop_service(name)?;
+            self.change_member(name, |change| change.turn = ReleaseTurn::Through);
+        }
+        Ok(())
     }
 
     pub(super) fn restore_completed_runs(&mut self, member: &ReleaseMember) {

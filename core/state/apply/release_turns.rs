@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use quorate_formats::spec::RunDigest;
 use quorate_model::ids::{GroupName, ServiceName, SlotId, Version};
-use quorate_model::spec::ServiceSpec;
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::{ServiceRole, ServiceSpec};
 use quorate_model::units::Millis;
 
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
@@ -59,6 +60,9 @@ impl EntryApplier<'_> {
                 Vec::from_iter(waiting.filter(|name| state.find_member_ahead(&candidate, name).is_none()))
             {
                 self.change_member(name, |change| change.turn = ReleaseTurn::Begun);
+                if self.state.level >= FeatureLevel::V0_14 {
+                    self.forget_failed_runs(name);
+                }
             }
             return self.displace_members(project);
         }
@@ -169,7 +173,7 @@ impl EntryApplier<'_> {
             Some(NodeStanding::Alive) | None => self.at,
         };
         let members = state.list_stack_members(&slot.service).into_iter();
-        let steps = members.filter(|it| it.spec.is_step() && state.referrers.contains_key(&it.spec.name));
+        let steps = members.filter(|it| state.project_role_of(it) == ServiceRole::Step);
         let is_lost = |run: &SlotRuns| {
             run.is_finished_well() && takeover.loss.is_none_or(|loss| run.at + loss + LOSS_MARGIN >= lost_at)
         };
@@ -185,7 +189,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Stops the services that have left the file, once a member that takes their volume or port has its turn.
+    /// Stops the services that have left the file, once a member that takes their data or port has its turn.
     fn displace_members(&mut self, project: &GroupName) {
         let state = self.state.clone();
         let Some(candidate) = state.candidates.get(project) else { return };
@@ -194,8 +198,7 @@ impl EntryApplier<'_> {
             .iter()
             .filter(|(name, change)| change.turn == ReleaseTurn::Begun && !candidate.pruned.contains(*name));
         let begun = Vec::from_iter(begun.filter_map(|(name, _)| state.services.get(name)));
-        let owner = begun.iter().find_map(|new| new.spec.stack_owner());
-        let members = owner.into_iter().flat_map(|owner| state.list_stack_members(owner));
+        let members = begun.iter().flat_map(|new| state.list_fellows(&new.spec));
         let replaced = members.filter(|old| state.find_replacing_member(old).is_some());
         let pruned = candidate.pruned.iter().filter_map(|name| state.services.get(name));
         let colliding = pruned

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_formats::spec::RunDigest;
-use quorate_model::ids::{GroupName, ServiceName};
-use quorate_model::spec::ServiceSpec;
+use quorate_model::ids::{GroupName, ServiceName, SlotId};
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::{ServiceRole, ServiceSpec};
 
 use super::services::slots_of;
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
@@ -57,7 +58,8 @@ impl EntryApplier<'_> {
                 .all(|(name, new)| before.services.get(name).is_some_and(|old| old.spec == new.spec));
             let is_held =
                 before.releases_of(project).next().is_some_and(|(_, it)| it.fate == ReleaseFate::Held);
-            if is_same && prunes_nothing && !is_held {
+            let has_open_step = members.values().any(|member| is_step_left_undone(before, member));
+            if is_same && prunes_nothing && !is_held && !has_open_step {
                 return Ok(reply);
             }
             *entry.state = before.clone();
@@ -106,9 +108,6 @@ impl EntryApplier<'_> {
         let reply = store(self)?;
         members.values().for_each(|member| self.restore_completed_runs(member));
         self.settle_absent_members(project, &mut members, &before, restores.is_some());
-        if let Some(candidate) = self.state.candidates.get(project) {
-            self.state.check_volume_handovers(candidate)?;
-        }
         if unfinished.is_some() {
             members.keys().try_for_each(|name| self.retry_member(name))?;
         }
@@ -123,6 +122,9 @@ impl EntryApplier<'_> {
             changed: self.state.revision,
         };
         self.state.releases.insert((project.clone(), number), release);
+        if let Some(candidate) = self.state.candidates.get(project) {
+            self.state.check_volume_handovers(candidate)?;
+        }
         self.forget_old_releases(project);
         self.emit_note("project", project, Severity::Ok, format!("release {number} begins"));
         self.give_turns(project);
@@ -205,7 +207,9 @@ impl EntryApplier<'_> {
         self.change_release(project, current, |release| release.members = candidate.earlier.clone());
     }
 
-    /// A service that the deploy does not name stays in the release, unless it is pruned or has left its stack.
+    /// A service that the deploy does not name stays in the release, unless it is pruned or has left the file. Only a stack
+    /// lists the services of its file. Elsewhere, a service has left if another one takes its data, if it has made the replaced
+    /// release fail, or if that release no longer had it.
     fn settle_absent_members(
         &mut self,
         project: &GroupName,
@@ -216,6 +220,7 @@ impl EntryApplier<'_> {
         let Some(mut candidate) = self.state.candidates.get(project).cloned() else { return };
         let known: BTreeSet<ServiceName> =
             candidate.earlier.keys().chain(candidate.changes.keys()).cloned().collect();
+        let replaced = before.candidates.get(project).and_then(|it| before.find_release(project, it.number));
         let mut abandoned = BTreeSet::new();
         for name in Vec::from_iter(
             known.union(&candidate.pruned).filter(|name| !members.contains_key(*name)).cloned(),
@@ -231,7 +236,13 @@ impl EntryApplier<'_> {
                 candidate.displaced.insert(name.clone());
             }
             let is_added = candidate.changes.contains_key(&name) && !candidate.earlier.contains_key(&name);
-            let has_left = is_pruned || self.state.has_left_stack(&service.spec);
+            let has_failed = replaced.and_then(|it| it.failure.as_ref()?.service.as_ref()) == Some(&name);
+            let is_given_up = !is_rollback
+                && self.state.level >= FeatureLevel::V0_14
+                && (has_failed
+                    || replaced.is_some_and(|it| !it.members.is_empty() && !it.members.contains_key(&name))
+                    || members.values().any(|new| takes_data_over(&candidate, &new.spec, &service.spec)));
+            let has_left = is_pruned || is_given_up || self.state.has_left_stack(&service.spec);
             // A rollback names only what it changes.
             let is_unwanted = has_left || (!is_rollback && service.spec.stack_owner().is_none());
             // Only a release that was never done has wanted this service.
@@ -252,14 +263,18 @@ impl EntryApplier<'_> {
         if self.state.find_member_change(name).is_none() {
             return Ok(());
         }
-        let mut failed = slots_of(self.state, name);
-        failed.retain(|slot| self.state.finished_run(slot).is_some_and(|run| !run.is_finished_well()));
-        self.forget_runs(failed);
+        self.forget_failed_runs(name);
         let service = self.require_service(name)?;
         if !service.is_job() && !service.stopped && self.state.running_rollout(name).is_none() {
             self.begin_rollout(name, service.version)?;
         }
         Ok(())
+    }
+
+    pub(super) fn forget_failed_runs(&mut self, name: &ServiceName) {
+        let mut failed = slots_of(self.state, name);
+        failed.retain(|slot| self.state.finished_run(slot).is_some_and(|run| !run.is_finished_well()));
+        self.forget_runs(failed);
     }
 
     /// Failed releases are counted apart, so that they cannot push the good ones out.
@@ -323,6 +338,33 @@ fn move_into_stack(earlier: &mut ReleaseMembers, wanted: &ReleaseMembers) {
     }
 }
 
+/// True if `new` begins to write the data of a service that the deploy does not name, as it would after a renaming.
+fn takes_data_over(candidate: &CandidateRelease, new: &ServiceSpec, absent: &ServiceSpec) -> bool {
+    let find_earlier = |spec: &ServiceSpec| candidate.earlier.get(&spec.name).map(|member| &member.spec);
+    let had_both = find_earlier(new).zip(find_earlier(absent));
+    new.find_shared_data(absent).is_some()
+        && had_both.is_none_or(|(one, other)| one.find_shared_data(other).is_none())
+}
+
+/// True if the file leaves a step as it is deployed, although that has failed or was aborted.
+fn is_step_left_undone(state: &State, member: &ReleaseMember) -> bool {
+    let stored =
+        state.services.get(&member.spec.name).filter(|it| it.spec.has_same_instance_spec(&member.spec));
+    member.spec.recorded_role == Some(ServiceRole::Step)
+        && stored.is_some_and(|service| {
+            let is_done = |slot: &SlotId| state.finished_run(slot).is_some_and(|run| run.is_finished_well());
+            // A step that is due anyway needs no release.
+            let is_due = |slot: &SlotId| {
+                service.spec.role() == ServiceRole::Step && state.current_runs(slot).is_none()
+            };
+            if service.stopped {
+                service.spec.replicas > 0 && !is_done(&member.spec.name.first_slot())
+            } else {
+                state.replica_slots(service).any(|slot| !is_done(&slot) && !is_due(&slot))
+            }
+        })
+}
+
 /// What the release has to do for one member. `None` if the member stays as the current release has it.
 fn judge_change(
     state: &State,
@@ -334,26 +376,33 @@ fn judge_change(
     let name = &spec.name;
     let stored = state.services.get(name);
     let is_awaited = members.values().any(|other| other.spec.relations().after.contains(name));
-    let is_step = spec.job.is_none() && spec.is_step() && is_awaited;
+    let is_step = spec.role_in_project(is_awaited) == ServiceRole::Step;
     let is_as_earlier = candidate.earlier.get(name).is_some_and(|it| it.spec.has_same_instance_spec(spec));
+    let unfinished = candidate.changes.get(name);
+    if is_as_earlier && member.completed.is_empty() && is_step_left_undone(state, member) {
+        let has_started = state.claims_of(name).next().is_some();
+        let turn = if has_started { ReleaseTurn::Begun } else { ReleaseTurn::Waiting };
+        return Some(ChangedMember { turn, is_step, keeps_serving: false, has_started });
+    }
     if is_as_earlier || !member.completed.is_empty() {
         return None;
     }
-    let unfinished = candidate.changes.get(name);
     if let Some(old) = stored.filter(|old| old.spec.has_same_instance_spec(spec)) {
         // A version that had failed before the project had releases is not the one that runs.
         let is_untried = candidate.earlier.contains_key(name) || state.has_left_stack(&old.spec);
         let begun =
             ChangedMember { turn: ReleaseTurn::Begun, is_step, keeps_serving: false, has_started: true };
-        return unfinished.copied().or(is_untried.then_some(begun));
+        let has_role = state.level >= FeatureLevel::V0_14;
+        let continued = unfinished.map(|it| if has_role { ChangedMember { is_step, ..*it } } else { *it });
+        return continued.or(is_untried.then_some(begun));
     }
     let is_beyond_return = unfinished.is_some_and(|change| {
         change.turn != ReleaseTurn::Through
             && (!change.keeps_serving || state.is_irreversible(candidate, name))
     });
     let is_converted = stored.is_some_and(|old| old.spec.stack_owner() != spec.stack_owner());
-    let keeps_serving =
-        !is_step && !is_beyond_return && !is_converted && stored.is_some_and(|old| !old.stopped);
+    let serves = |old: &ServiceRecord| !old.stopped && old.spec.recorded_role != Some(ServiceRole::Step);
+    let keeps_serving = !is_step && !is_beyond_return && !is_converted && stored.is_some_and(serves);
     let is_at_once = !keeps_serving && spec.job.is_none() && candidate.earlier.is_empty();
     Some(ChangedMember {
         turn: if is_at_once { ReleaseTurn::Begun } else { ReleaseTurn::Waiting },

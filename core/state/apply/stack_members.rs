@@ -2,7 +2,7 @@
 //!
 //! The rule is checked at the grant, which every start passes. The other checks only spare an operator the wait.
 
-use quorate_model::ids::ServiceName;
+use quorate_model::ids::{ServiceName, Version};
 use quorate_model::job::RunOutcome;
 use quorate_model::level::FeatureLevel;
 
@@ -10,7 +10,11 @@ use super::{EntryApplier, refused};
 use crate::{Rejection, ServiceRecord};
 
 impl EntryApplier<'_> {
-    pub(super) fn check_membership(&self, service: &ServiceRecord) -> Result<(), Rejection> {
+    pub(super) fn check_membership(
+        &self,
+        service: &ServiceRecord,
+        version: Version,
+    ) -> Result<(), Rejection> {
         if self.state.level < FeatureLevel::V0_13 {
             return Ok(());
         }
@@ -21,6 +25,7 @@ impl EntryApplier<'_> {
         let writer = self
             .state
             .find_replaced_writer(service)
+            .or_else(|| self.state.find_rival_writer(service, version).map(|rival| rival.service))
             .or_else(|| self.state.find_volume_giver(name))
             .or_else(|| self.state.find_volume_taker(name).map(|(slot, _)| &slot.service));
         writer.map_or(Ok(()), |former| {

@@ -59,8 +59,8 @@ worded! {
         BecameExclusive { slot: SlotId, instances: usize } =>
             "{} became exclusive while {slot} had {instances} instances: none starts until one is left", slot.service;
         ReplacedMember { former: ServiceName, successor: ServiceName } where delete = Act::Delete(former.clone()) =>
-            "{former} is no longer in the file of its stack, and must not run beside {successor}, which writes to its \
-             volume; add it to the file again, or remove it: {delete}";
+            "{former} is no longer in the file of its project, and must not run beside {successor}, which writes to its \
+             data; add it to the file again, or remove it: {delete}";
         MakingRoom(node: NodeId, slots: Vec<SlotId>) =>
             "room is made on {node}: {} first", list_with_verb(slots, "stops", "stop");
         Held { service: ServiceName, hold: String } where unhold = Act::Unhold(service.clone()) =>

@@ -80,7 +80,7 @@ pub struct CandidateRelease {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangedMember {
     pub turn: ReleaseTurn,
-    /// True if the service runs to completion, and another member waits for that.
+    /// True if the service has the role of a step in this release.
     pub is_step: bool,
     /// True if an earlier version serves, restarts and fails over until the service's turn.
     pub keeps_serving: bool,

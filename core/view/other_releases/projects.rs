@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quorate_model::ids::ServiceName;
 use quorate_model::level::FeatureLevel;
-use quorate_model::spec::{ServiceSpec, Volume};
+use quorate_model::spec::{ServiceRole, ServiceSpec, Volume};
 
 use crate::model::cluster::{ClusterView, InstanceState};
 
@@ -48,7 +48,8 @@ fn show_keepers(view: &ClusterView, shown: &mut ClusterView) {
             let Some(spec) = volume.find_keeper().and_then(|keeper| edit_spec(shown, keeper)) else {
                 continue;
             };
-            let can_keep = volume.former_keeper.is_some() || (spec.replicas == 1 && !spec.is_step());
+            let can_keep =
+                volume.former_keeper.is_some() || (spec.replicas == 1 && spec.role() == ServiceRole::Server);
             let mounts = &mut Arc::make_mut(spec.container.get_or_insert_default()).volumes;
             match mounts.iter_mut().find(|mount| mount.name == volume.folder) {
                 Some(mount) if can_keep => mount.from = None,

@@ -106,6 +106,7 @@ pub(super) const STAND_INS: &[(&str, &str)] = &[
     ("RestartWhen", r#""always""#),
     ("RolloutStage", r#""replacing""#),
     ("RunOutcome", r#""failed""#),
+    ("ServiceRole", r#""server""#),
     ("Severity", r#""warning""#),
     ("ShutdownView", r#""in_progress""#),
     ("Spread", r#""prefer""#),

@@ -50,7 +50,7 @@ impl Types {
         add!(spec::ConfigUse, FloatingAddress, spec::Relations, spec::NamedPorts, spec::Hooks, spec::Hook);
         add!(spec::ContainerOptions, spec::Volume, spec::PrimaryPolicy, spec::StandbyPolicy);
         add!(spec::MachineOptions);
-        add!(spec::MountOptions, spec::Relabel, spec::Listen, spec::KeeperOrder);
+        add!(spec::MountOptions, spec::Relabel, spec::Listen, spec::KeeperOrder, spec::ServiceRole);
         add!(spec::Workload, spec::ContainerEngine, spec::PullPolicy, spec::Transport, spec::UnitSource);
         add!(spec::MachineNetwork, spec::MachineGraphics, spec::HealthProbe, spec::RestartWhen, spec::Spread);
         add!(spec::OnFailure, spec::OnChange, DatabaseSpec, DatabaseKind, FirstData);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::{Revision, ServiceName};
-use quorate_model::spec::{Relations, ServiceSpec};
+use quorate_model::spec::{Relations, ServiceRole, ServiceSpec};
 use quorate_state::changes::Changes;
 use quorate_state::event::Severity;
 use quorate_state::plan_report::{Subject, WaitCause};
@@ -163,11 +163,15 @@ pub(crate) fn add_to_explanation(ctx: &ViewContext<'_>, record: &ServiceRecord, 
             .take(MAX_EXPLAINED)
             .map(|other| format!("{} {}", other.name, other.relations().describe(name))),
     );
-    let is_awaited = record.spec.is_step() && referrers().any(|other| other.relations().after.contains(name));
+    let is_awaited = state.project_role_of(record) == ServiceRole::Step;
     let facts = [
         (
             is_awaited,
-            "is ready only when it has finished, because it has neither restart: always nor a health check",
+            if record.spec.recorded_role.is_some() {
+                "is a step, so it is ready only when it has finished"
+            } else {
+                "is ready only when it has finished, because it has neither restart: always nor a health check"
+            },
         ),
         (own.every_node, "runs on every node that meets its constraints and is neither lost nor drained"),
         (own.auto_rebalance, "is rebalanced automatically"),

@@ -447,7 +447,7 @@ fn explain_service(
         because.push(format!("it is {slot} of the parent cluster"));
     }
     if record.stopped && !record.deleting && ctx.state.find_replacing_member(record).is_some() {
-        let condition = Some("you add it to the file of its stack, and deploy that".into());
+        let condition = Some("you add it to the file of its project, and deploy that".into());
         next.push(NextStepView { what: "it runs again".to_owned(), when_ms: None, condition });
     } else if let Some(way) =
         describe_way_back(ctx, record).filter(|_| ctx.state.find_delegation(name).is_none())

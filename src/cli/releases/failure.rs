@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quorate_cockpit::change_words::shorten_member;
 use quorate_model::ids::Revision;
 use quorate_model::routes::HOST_LABEL;
-use quorate_model::spec::Workload;
+use quorate_model::spec::{ServiceRole, Workload};
 use quorate_proto::{ListReleasesResponse, ProjectRelease, ReleaseFate, ViewSelection};
 use quorate_view::{ClusterView, InstanceState, ServiceFollower, ServiceProgress};
 
@@ -69,7 +69,11 @@ fn list_serving_members(view: &ClusterView, project: &str) -> Vec<ServingMember>
         let mut own = view.instances.values().filter(|it| it.service == service.name);
         let is_up = own.any(|it| it.observed && it.state == InstanceState::Running && it.health.is_good());
         let name = shorten_member(project, service.name.as_str()).to_owned();
-        (has_clients || !service.spec.is_step()).then_some(ServingMember { name, is_site, is_up })
+        (has_clients || service.spec.role() == ServiceRole::Server).then_some(ServingMember {
+            name,
+            is_site,
+            is_up,
+        })
     });
     members.collect()
 }

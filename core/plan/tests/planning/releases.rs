@@ -43,16 +43,16 @@ fn release(images: &str) -> Command {
     Command::DeployRelease { specs, order: Box::new(ReleaseOrder::new("shop".parse().unwrap())) }
 }
 
-fn rollback(to: Option<u64>) -> Command {
+pub fn rollback(to: Option<u64>) -> Command {
     Command::RollBack { service: "shop".parse().unwrap(), to: to.map(Version) }
 }
 
-fn carry_out(world: &mut World, command: Command) {
+pub fn carry_out(world: &mut World, command: Command) {
     world.ask(command);
     world.settle();
 }
 
-fn end_migration(world: &mut World, code: i32) {
+pub fn end_migration(world: &mut World, code: i32) {
     world.instance_on(&world.at("migrate/0"), "migrate/0", ends(code, 0, 1));
     world.settle();
 }
@@ -72,7 +72,7 @@ fn with_release(images: &str) -> World {
     world
 }
 
-fn running(world: &World) -> String {
+pub fn running(world: &World) -> String {
     let images = world.state.services.iter().flat_map(|(name, service)| {
         let specs = world.state.claims_of(name).map(|(_, claim)| service.spec_of(claim.version));
         specs.map(|spec| WantedImage::of_service(spec).unwrap().name)
@@ -80,13 +80,13 @@ fn running(world: &World) -> String {
     Vec::from_iter(images).join(" ")
 }
 
-fn fate(world: &World) -> (u64, ReleaseFate) {
+pub fn fate(world: &World) -> (u64, ReleaseFate) {
     let (number, release) = world.state.releases_of(&"shop".parse().unwrap()).next().unwrap();
     (number, release.fate)
 }
 
 /// The starts and stops since the last call.
-fn take_changes(world: &mut World) -> String {
+pub fn take_changes(world: &mut World) -> String {
     let changes = world.log.drain(..).filter_map(|command| match command {
         Command::Grant { slot, .. } => Some(format!("+{slot}")),
         Command::StopClaim { slot, .. } => Some(format!("-{slot}")),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::front::FrontRole;
 use quorate_model::ids::ServiceName;
+use quorate_model::spec::ServiceRole;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 
@@ -38,7 +39,7 @@ pub(super) fn list_routed(view: &ClusterView) -> BTreeMap<ServiceName, Vec<Servi
 
 /// Lists the services that do their work and end, such as migrations. They have no clients, and so no downtime.
 pub(super) fn list_steps(view: &ClusterView, known: &BTreeSet<ServiceName>) -> BTreeSet<ServiceName> {
-    let is_step = |service: &ServiceView| {
+    let has_shown_it = |service: &ServiceView| {
         let has_finished = |it: &InstanceView| it.finished.as_ref().is_some_and(|end| end.well);
         let is_server = |it: &InstanceView| {
             is_serving(service, it)
@@ -47,7 +48,11 @@ pub(super) fn list_steps(view: &ClusterView, known: &BTreeSet<ServiceName>) -> B
         (known.contains(&service.name) || list_instances(view, &service.name).any(has_finished))
             && !list_instances(view, &service.name).any(is_server)
     };
-    let steps = view.services.values().filter(|it| it.spec.is_step() && !has_routes(it) && is_step(it));
+    let steps = view.services.values().filter(|it| match it.spec.recorded_role {
+        Some(role) => role == ServiceRole::Step,
+        // A service file may give a server the keys of a step.
+        None => it.spec.allows_either_role() && !has_routes(it) && has_shown_it(it),
+    });
     steps.map(|service| service.name.clone()).collect()
 }
 

@@ -1,0 +1,111 @@
+//! Releases of a project with a step that nothing waits for, and with data that pass between its services.
+
+use std::sync::Arc;
+
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::{ExecutorKind, OnFailure, ServiceRole, SpecDefaults, parse_services};
+use quorate_state::ReleaseFate;
+use quorate_state::command::{Command, ReleaseOrder};
+
+use crate::releases::{carry_out, end_migration, fate, rollback, running, take_changes};
+use crate::world::World;
+
+const STEP: &str = "restart: never, role: step";
+
+/// Each service is given by its image, which is named after it, its mounts and its further keys.
+fn release(services: &[(&str, &str, &str)]) -> Command {
+    let describe = |(image, folder, keys): &(&str, &str, &str)| {
+        let (name, _) = image.split_once(':').unwrap();
+        let mounts = if folder.is_empty() { String::new() } else { format!("mounts: ['{folder}:/data']") };
+        format!(
+            "{{name: {name}, group: shop, executor: docker, spec: {{image: '{image}', {mounts}}}, {keys}}}"
+        )
+    };
+    let text = Vec::from_iter(services.iter().map(describe)).join("\n---\n");
+    let specs = parse_services(&text, &SpecDefaults::default()).unwrap().into_iter().map(Arc::new).collect();
+    Command::DeployRelease { specs, order: Box::new(ReleaseOrder::new("shop".parse().unwrap())) }
+}
+
+fn with_release(level: FeatureLevel, services: &[(&str, &str, &str)]) -> World {
+    let mut world = World::of_this_release(&["n1"]);
+    world.executor("n1", ExecutorKind::Docker, None);
+    world.ask(Command::RaiseLevel { to: level });
+    world.ask(Command::SetOnFailure(OnFailure::RollBack));
+    carry_out(&mut world, release(services));
+    if !world.at("migrate/0").is_empty() {
+        end_migration(&mut world, 0);
+    }
+    assert_eq!(fate(&world), (1, ReleaseFate::Done));
+    world.log.clear();
+    world
+}
+
+#[test]
+fn a_step_without_dependants_is_awaited_and_no_deploy_or_rollback_cuts_or_repeats_it() {
+    let first = [("migrate:1", "", STEP), ("web:1", "", "")];
+    let mut world = with_release(FeatureLevel::NEWEST, &first);
+    carry_out(&mut world, release(&[("migrate:2", "", STEP), ("web:2", "", "")]));
+    assert_eq!((running(&world).as_str(), fate(&world)), ("migrate:2 web:1", (2, ReleaseFate::Running)));
+    assert!(world.try_ask(release(&first)).result.is_err());
+    end_migration(&mut world, 0);
+    world.log.clear();
+    carry_out(&mut world, rollback(None));
+    assert_eq!(take_changes(&mut world), "-web/0 +web/0");
+}
+
+#[test]
+fn an_unchanged_step_that_has_failed_is_tried_again_before_anything_is_replaced() {
+    let mut world = with_release(FeatureLevel::NEWEST, &[("migrate:1", "", STEP), ("web:1", "", "")]);
+    carry_out(&mut world, Command::Restart { service: "migrate".parse().unwrap() });
+    end_migration(&mut world, 1);
+    let second = [("migrate:1", "", STEP), ("web:2", "", "after: migrate")];
+    carry_out(&mut world, release(&second));
+    assert_eq!(running(&world), "migrate:1 web:1");
+    end_migration(&mut world, 1);
+    assert_eq!((running(&world).as_str(), fate(&world)), ("web:1", (2, ReleaseFate::TakenBack)));
+    carry_out(&mut world, release(&second));
+    end_migration(&mut world, 0);
+    assert_eq!((running(&world).as_str(), fate(&world)), ("web:2", (3, ReleaseFate::Done)));
+}
+
+#[test]
+fn the_upgrade_gives_each_member_the_role_that_it_has_shown_and_restarts_nothing() {
+    let keys = "restart: on_failure";
+    let mut world = with_release(FeatureLevel::V0_13, &[("migrate:1", "", keys), ("cache:1", "", keys)]);
+    carry_out(&mut world, Command::RaiseLevel { to: FeatureLevel::NEWEST });
+    assert_eq!(take_changes(&mut world), "");
+    let roles = Vec::from_iter(world.state.services.values().map(|service| service.spec.recorded_role));
+    assert_eq!(roles, [Some(ServiceRole::Server), Some(ServiceRole::Step)]);
+    let (server, step) = ("restart: on_failure, role: server", "restart: on_failure, role: step");
+    carry_out(&mut world, release(&[("migrate:1", "", step), ("cache:1", "", server)]));
+    assert_eq!(fate(&world), (1, ReleaseFate::Done));
+}
+
+#[test]
+fn a_service_stops_before_another_one_writes_to_its_folder_or_to_one_inside_it() {
+    for folder in ["/srv/rows", "/srv/rows/16"] {
+        let mut world = with_release(FeatureLevel::NEWEST, &[("db:1", "/srv/rows", ""), ("web:1", "", "")]);
+        carry_out(&mut world, release(&[("postgres:1", folder, ""), ("web:1", "", "")]));
+        assert_eq!(take_changes(&mut world), "-db/0 +postgres/0");
+        carry_out(&mut world, rollback(None));
+        assert_eq!(take_changes(&mut world), "-postgres/0 +db/0");
+    }
+}
+
+#[test]
+fn two_services_that_swap_their_folders_both_stop_first() {
+    let mut world = with_release(FeatureLevel::NEWEST, &[("a:1", "/srv/one", ""), ("b:1", "/srv/two", "")]);
+    carry_out(&mut world, release(&[("a:1", "/srv/two", ""), ("b:1", "/srv/one", "")]));
+    assert_eq!(take_changes(&mut world), "-a/0 -b/0 +a/0 +b/0");
+    assert_eq!(fate(&world), (2, ReleaseFate::Done));
+}
+
+#[test]
+fn a_file_that_lets_two_services_write_one_folder_stops_neither() {
+    let mut world = with_release(FeatureLevel::NEWEST, &[("db:1", "/srv/rows", ""), ("web:1", "", "")]);
+    carry_out(
+        &mut world,
+        release(&[("db:1", "/srv/rows", ""), ("dump:1", "/srv/rows", ""), ("web:1", "", "")]),
+    );
+    assert_eq!(take_changes(&mut world), "+dump/0");
+}

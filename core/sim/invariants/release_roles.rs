@@ -1,0 +1,60 @@
+//! Checks that each member of a project has the role of its true program, and that no release or rollback leaves one of its
+//! own servers stopped. The check of liveness then sees that such a server runs.
+
+use std::collections::BTreeSet;
+
+use quorate_model::ids::ServiceName;
+use quorate_model::spec::ServiceRole;
+use quorate_state::State;
+use quorate_state::command::Command;
+
+use crate::ground_truth::CheckResult;
+use crate::host::context::SimContext;
+
+fn find_true_role(ctx: &SimContext, name: &ServiceName) -> ServiceRole {
+    let ends = ctx.behaviours.get(name).is_some_and(|behaviour| behaviour.work_ms > 0);
+    if ends { ServiceRole::Step } else { ServiceRole::Server }
+}
+
+pub(crate) fn check_roles(state: &State, ctx: &SimContext) -> CheckResult {
+    for (name, service) in state.services.iter().filter(|(_, it)| it.spec.looks_imported() && !it.is_job()) {
+        let true_role = find_true_role(ctx, name);
+        let change = state.find_member_change(name).map(|(.., change)| change);
+        if service.spec.role() != true_role
+            || change.is_some_and(|it| it.is_step != (true_role == ServiceRole::Step))
+        {
+            return Err(format!("{name} is a {true_role}, but is not treated as one"));
+        }
+    }
+    Ok(())
+}
+
+/// The services that an operator's own command has stopped at some time.
+#[derive(Clone, Default)]
+pub(crate) struct ServerChecker(BTreeSet<ServiceName>);
+
+impl ServerChecker {
+    pub(crate) fn check_change(
+        &mut self,
+        before: &State,
+        after: &State,
+        asked: Option<&Command>,
+        ctx: &SimContext,
+    ) -> CheckResult {
+        if let Some(Command::StopService { service }) = asked {
+            self.0.insert(service.clone());
+        }
+        for (name, _) in after.services.iter().filter(|(name, it)| it.stopped && !self.0.contains(*name)) {
+            let Some(project) = after.project_of(name).filter(|it| !after.candidates.contains_key(it)) else {
+                continue;
+            };
+            let has_ended = before.releases.hash() != after.releases.hash();
+            let is_member =
+                after.current_release(project).is_some_and(|(_, it)| it.members.contains_key(name));
+            if has_ended && is_member && find_true_role(ctx, name) == ServiceRole::Server {
+                return Err(format!("{name} is a server of the current release, but is stopped"));
+            }
+        }
+        Ok(())
+    }
+}

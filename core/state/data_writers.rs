@@ -1,0 +1,115 @@
+//! Keeps two services of a project from writing the same data at once, unless a file asks for that.
+//!
+//! A release and its way back mix the containers of two files. Each file may be sound, and the mixture still run a database
+//! twice: after a renaming, or when a volume or folder passes from one service to another. So the rule looks at the data and
+//! at the two versions, and at no name or image. It is checked at the grant.
+
+use std::collections::BTreeSet;
+
+use quorate_formats::spec::RunDigest;
+use quorate_model::ids::{GroupName, ServiceName, SlotId, Version};
+use quorate_model::level::FeatureLevel;
+use quorate_model::named::Names;
+use quorate_model::spec::ServiceSpec;
+
+use crate::{Claim, ReleaseMembers, ServiceRecord, State};
+
+/// A service that has to let go of some data before another one starts.
+pub struct RivalWriter<'a> {
+    pub service: &'a ServiceName,
+    /// `None` if no instance runs, but its earlier version would start again.
+    pub instance: Option<(&'a SlotId, &'a Claim)>,
+    /// True if that instance belongs to a version that has been given up.
+    pub is_outdated: bool,
+}
+
+impl State {
+    /// The services that any remembered release of the project has, and those of its stack.
+    pub(crate) fn list_project_services(&self, project: &GroupName) -> Vec<&ServiceRecord> {
+        let released = self.list_project_files(project).flat_map(ReleaseMembers::keys);
+        let stacked = self.find_project_owner(project).into_iter().flat_map(|it| self.list_stack_members(it));
+        let names = BTreeSet::from_iter(released.chain(stacked.map(|member| &member.spec.name)));
+        let services = names.into_iter().filter_map(|name| self.services.get(name));
+        services.filter(|service| service.spec.group.as_ref() == Some(project)).collect()
+    }
+
+    fn list_project_files<'a>(
+        &'a self,
+        project: &GroupName,
+    ) -> impl Iterator<Item = &'a ReleaseMembers> + use<'a> {
+        let earlier = self.candidates.get(project).map(|candidate| &candidate.earlier);
+        self.releases_of(project).map(|(_, release)| &release.members).chain(earlier)
+    }
+
+    /// True if the file that the project is to run no longer has this service.
+    pub(crate) fn has_left_file(&self, spec: &ServiceSpec) -> bool {
+        if spec.stack_owner().is_some() || self.level < FeatureLevel::V0_14 {
+            return self.has_left_stack(spec);
+        }
+        spec.group.as_ref().is_some_and(|project| {
+            let wanted = match self.candidates.get(project) {
+                Some(candidate) => self.find_release(project, candidate.number),
+                None => self.current_release(project).map(|(_, release)| release),
+            };
+            wanted.is_some_and(|it| !it.members.is_empty() && !it.members.contains_key(&spec.name))
+                && self.list_project_files(project).any(|members| members.contains_key(&spec.name))
+        })
+    }
+
+    /// The data that these two versions both write, unless the file of one of them lets both services write them.
+    pub(crate) fn find_contested_data<'a>(
+        &self,
+        one: &'a ServiceSpec,
+        other: &ServiceSpec,
+    ) -> Option<&'a str> {
+        let data = one.find_shared_data(other).filter(|_| !one.is_one_off() && !other.is_one_off())?;
+        let asks_for_it = |(first, second): (&ServiceSpec, &ServiceSpec)| {
+            first.find_shared_data(second).is_some()
+                && (first.has_same_instance_spec(one) || second.has_same_instance_spec(other))
+        };
+        // An operator may have changed a single service since the last release.
+        let find_stored = |name: &ServiceName| {
+            let service = self.services.get(name).filter(|it| !it.deleting && !self.has_left_file(&it.spec));
+            service.map(|it| &*it.spec)
+        };
+        let stored = find_stored(&one.name).zip(find_stored(&other.name));
+        let released = self
+            .list_project_files(one.group.as_ref()?)
+            .filter_map(|members| Some((&*members.get(&one.name)?.spec, &*members.get(&other.name)?.spec)));
+        (!stored.into_iter().chain(released).any(asks_for_it)).then_some(data)
+    }
+
+    /// The service that keeps this version from getting a grant.
+    pub fn find_rival_writer(&self, service: &ServiceRecord, version: Version) -> Option<RivalWriter<'_>> {
+        let spec = service.spec_of(version);
+        if self.level < FeatureLevel::V0_14 || !spec.writes_shareable_data() {
+            return None;
+        }
+        let is_newest = self.services.get(&spec.name).is_some_and(|it| it.version == version);
+        self.list_project_services(self.project_of(&spec.name)?).into_iter().find_map(|other| {
+            let name = &other.spec.name;
+            let is_rival =
+                |version: &Version| self.find_contested_data(spec, other.spec_of(*version)).is_some();
+            let returning = self.find_returning_version(other).filter(is_rival);
+            let instance = self.claims_of(name).find(|(_, claim)| is_rival(&claim.version));
+            let is_outdated = returning.is_none()
+                && instance.is_some_and(|(_, claim)| claim.version != other.version && !other.is_job())
+                && self.candidates.values().all(|it| !it.changes.contains_key(name));
+            // The earlier version comes first, so that a failed release finds it still in place.
+            (instance.is_some() || (is_newest && returning.is_some())).then_some(RivalWriter {
+                service: name,
+                instance,
+                is_outdated,
+            })
+        })
+    }
+
+    /// The earlier version in which this service would start again after a crash.
+    fn find_returning_version(&self, service: &ServiceRecord) -> Option<Version> {
+        let name = &service.spec.name;
+        let mut kept = self.replica_slots(service).filter_map(|slot| self.kept_version(&slot));
+        kept.find(|version| {
+            !service.is_job() && !self.is_start_early(name, *version) && !self.has_left_file(&service.spec)
+        })
+    }
+}
