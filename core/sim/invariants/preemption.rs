@@ -8,7 +8,7 @@ use quorate_model::ids::{NodeId, OperationId, SlotId, Token};
 use quorate_model::observation::{InstancePhase, NodeReport, Observed, SlotReport};
 use quorate_model::spec::Resources;
 use quorate_state::command::{Command, RunVerdict};
-use quorate_state::plan_report::{Plan, WaitCause, WaitReason, Waiting};
+use quorate_state::plan_report::{Plan, RelationWait, WaitCause, WaitReason, Waiting};
 use quorate_state::{Claim, DataReadiness, ServiceRecord, State};
 
 use crate::CoverageEvent;
@@ -80,6 +80,14 @@ pub(super) fn check_preemptions(
         }
         // Not a preemption: an address holder reserves nothing, and follows the instances of its service.
         if service.spec.origin.address_of.is_some() {
+            continue;
+        }
+        // Not a preemption: an outdated instance has the data that another service waits for.
+        let holds_awaited_data = plan.waiting.values().flatten().any(|line| {
+            let WaitCause::Relation { detail, .. } = &line.cause else { return false };
+            matches!(&**detail, RelationWait::EarlierWriter { writer, .. } if writer == *slot)
+        });
+        if holds_awaited_data && claim.version < service.version {
             continue;
         }
         // Not a preemption: the node has reported that the instance's engine or link does not work.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_model::ids::{GroupName, Revision};
-use quorate_model::spec::ServiceRole;
+use quorate_model::spec::{OnFailure, ServiceRole};
 use quorate_model::units::WallMs;
 use quorate_state::command::{Actor, Command, Proposal};
 use quorate_state::{ReleaseFate, State};
@@ -303,6 +303,7 @@ fn a_renamed_server_takes_a_folder_of_the_host_alone_and_a_second_writer_is_foun
 #[test]
 fn a_folder_passes_to_a_running_server_and_back() {
     let mut shop = build_shop_with_cache();
+    shop.world.operator.add_request(&mut shop.world.ctx, Command::SetOnFailure(OnFailure::RollBack), None);
     (shop.loose().server.has_mount, shop.loose().has_app_mount) = (false, true);
     shop.project.upgrade(Some(("app", ImageFlaw::FailsCheck)));
     shop.deploy(DeployFlags::default());

@@ -5,6 +5,8 @@ It draws only from `turn.draw`, and names hosts by their role, so that a seed me
 """
 
 import contextlib
+import json
+import shlex
 import time
 
 from accounts import LONG_OUTAGE
@@ -23,7 +25,7 @@ from hosts import (
     wipe_disk,
 )
 from owner import DATA_OF, PSQL, WAIT
-from project import ALBUM_HOST, APPLICATIONS
+from project import ALBUM, ALBUM_FILE, ALBUM_HOST, APPLICATIONS
 from turn import Turn
 from witness import failed_requests, fetch, list_processes, read_proc
 
@@ -141,6 +143,27 @@ def rename_and_restart_old_name(turn):
             owner.quorate(f"{verb} shop-{old} --wait --timeout 20s")
     turn.witness.await_writes("shop")
     owner.deploy("shop", "--prune")
+
+
+@step()
+def migrate_and_rename_album(turn: Turn) -> None:
+    """Nothing waits for the migration, and the renamed server has only a folder of the host in common with the old one."""
+    app = ALBUM_FILE["services"]["app"]
+    folder = {"image": app["image"], "init": True, "volumes": ["./data:/data"]}
+    mark = f"migrated-{turn.number}"
+    migration = {**folder, "restart": "no", "command": f"sh -c 'sleep 8; echo {mark} >>/data/.migrations'"}
+    file = {**ALBUM_FILE, "services": {"photos": {**folder, "command": app["command"]}, "migrate": migration}}
+    type_on(ALBUM_HOST, f"cd {ALBUM}; echo {shlex.quote(json.dumps(file))} >next.yaml; quorate deploy -f next.yaml {WAIT}")
+
+    def check(moment: str) -> None:
+        runs = type_on(ALBUM_HOST, f"cat {ALBUM}/data/.migrations || true").split().count(mark)
+        writers = len(type_on(ALBUM_HOST, "docker ps -q --filter volume=/data").split())
+        if (runs, writers) != (1, 1):
+            turn.report(f"after the {moment}, the migration has run {runs} times, and {writers} containers have the album")
+
+    check("deploy")
+    turn.owner.quorate(f"rollback album {WAIT}")
+    check("rollback")
 
 
 @step()
