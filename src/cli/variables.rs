@@ -181,6 +181,8 @@ pub(super) async fn list_variables(client: &mut ApiClient, project: &str) -> Res
         }
         names.into_iter().for_each(|name| places.entry(name).or_default().push(file.clone()));
     }
+    // `PROJECT.env` may stand in for two files.
+    places.values_mut().for_each(Vec::dedup);
     let deployed = places.clone();
     let next = read_values(&stored_name, &stored.unwrap_or_default().1)?;
     for name in next.expose().keys() {
