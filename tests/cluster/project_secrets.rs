@@ -194,7 +194,7 @@ fn no_value_of_a_secret_is_shown_or_stored_and_a_rollback_revives_none() {
     project.assert_runs("two", "new");
     // The engine's own error quotes an account that the image lacks.
     let said = project.run("echo m4rker-unknown | q config set-var marked WEB_USER --wait", 1);
-    assert!(said.contains("remove user of"), "{said}");
+    assert!(said.contains("spec.user"), "{said}");
     project.run("q rollback marked --wait", 0);
     project.run("q config put marked.env --secret -f stored.env", 0);
     project.run("sed -i 's/^    init: true/    mem_limit: $WEB_MAP/' repo/compose.yaml", 0);
