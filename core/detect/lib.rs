@@ -4,6 +4,7 @@
 mod accusers;
 mod answers;
 mod divergence;
+mod home_pages;
 mod links;
 mod matrix;
 mod messages;
@@ -16,6 +17,7 @@ mod waiting_clients;
 use std::collections::BTreeMap;
 
 pub use answers::AnswerLog;
+pub use home_pages::HomePageLog;
 use matrix::Matrix;
 use quorate_model::ids::NodeId;
 use quorate_model::observation::{NodeVerdict, Observed, Verdicts};

@@ -102,6 +102,11 @@ impl ImportOptions {
         self.level.is_none_or(|level| level >= FeatureLevel::V0_14)
     }
 
+    /// True if the nodes find out whether a failed release has changed its data.
+    pub(crate) fn inspects_data(&self) -> bool {
+        self.level.is_some_and(|level| level >= FeatureLevel::V0_14)
+    }
+
     /// True if the nodes insert the values of variables. A file that is only printed has to work without their secrets.
     pub(crate) fn has_inserted_values(&self) -> bool {
         self.level.is_some_and(|level| level >= FeatureLevel::V0_14)

@@ -59,5 +59,6 @@ pub mod stack_volumes;
 pub mod standby;
 pub mod survey;
 pub mod text;
+pub mod trials;
 pub mod units;
 pub mod watchdog;

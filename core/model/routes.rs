@@ -48,6 +48,11 @@ impl Route {
         self.host != "*" && !is_numeric(&self.host)
     }
 
+    /// The address of the route's home page.
+    pub fn root_path(&self) -> String {
+        if self.path.is_empty() { "/".to_owned() } else { format!("/{}/", self.path) }
+    }
+
     pub fn is_wildcard(&self) -> bool {
         is_wildcard(&self.host)
     }

@@ -23,6 +23,7 @@ pub(super) fn complete_all_work(state: &State, applied: Option<&State>, observed
     complete_preparations(state, applied, observed);
     crate::forecast_copies::complete_copies(state, observed);
     crate::supplies::complete_supplies(state, observed);
+    crate::release_answers::forget_trials(observed);
     crate::host_units::complete_unit_surveys(state, observed);
     let nodes: BTreeSet<&NodeId> = match applied.filter(|earlier| earlier.nodes.hash() == state.nodes.hash())
     {

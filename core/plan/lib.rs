@@ -56,6 +56,8 @@ mod readiness;
 mod rebalance;
 mod recovery;
 mod relations;
+mod release_answers;
+mod release_data;
 mod release_waits;
 mod releases;
 mod rollback;

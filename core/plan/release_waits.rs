@@ -41,6 +41,10 @@ pub(super) fn find_missing_for_release<'a>(
 
 /// `None` if the service's newest version may start.
 pub(super) fn explain_release_wait(ctx: &PlanContext<'_>, name: &ServiceName) -> Option<WaitCause> {
+    if ctx.state.is_halted_for_inspection(name) {
+        let (_, candidate, _) = ctx.state.find_member_change(name)?;
+        return Some(WaitCause::Throttled(Throttle::DataInspection(candidate.number)));
+    }
     let (project, candidate, _) =
         ctx.state.find_member_change(name).filter(|(.., change)| change.turn == ReleaseTurn::Waiting)?;
     let number = candidate.number;

@@ -11,6 +11,8 @@ use quorate_state::{
 
 use crate::context::PlanContext;
 use crate::relations::node_filter::has_never_fitted;
+use crate::release_answers::{awaits_last_answers, measure_baselines};
+use crate::release_data::{choose_conclusion, stop_halted_writers};
 use crate::release_waits::{find_cordon_obstacle, find_missing_for_release};
 use crate::rollout_failure::{explain_dead_version, find_inherited_failure};
 use crate::supplies::MissingSupply;
@@ -22,6 +24,7 @@ pub(super) fn drive_releases(ctx: &mut PlanContext<'_>) {
         return;
     }
     for (project, candidate) in ctx.state.candidates.iter() {
+        stop_halted_writers(ctx, project);
         if let Some(step) = choose_step(ctx, project, candidate) {
             ctx.push_command(Command::AdvanceRelease {
                 project: project.clone(),
@@ -45,7 +48,7 @@ fn choose_step<'a>(
                     || ctx.state.is_repeated_step(slot)
             };
             let has_step = ctx.state.find_running_step(project).is_some() || ctx.grants.keys().any(is_step);
-            return (!has_step).then_some(ReleaseStep::Conclude);
+            return choose_conclusion(ctx, project).filter(|_| !has_step);
         }
         if let Some((service, because)) = find_failure(ctx, project, candidate) {
             return Some(ReleaseStep::Fail { service: service.clone(), because });
@@ -57,11 +60,20 @@ fn choose_step<'a>(
         let mut rollouts = candidate.changes.keys().filter_map(|name| ctx.state.rollouts.get(name));
         let is_ready = rollouts.all(|progress| progress.stage != RolloutStage::Scheduled)
             && find_missing_for_release(ctx, project).is_none();
-        return is_ready.then_some(ReleaseStep::Prepared);
+        let sites = measure_baselines(ctx, project).filter(|_| is_ready)?;
+        return Some(if sites.is_empty() {
+            ReleaseStep::Prepared
+        } else {
+            ReleaseStep::PreparedWithBaselines(sites)
+        });
     }
     let begun = candidate.changes.iter().filter(|(_, change)| change.turn == ReleaseTurn::Begun);
     let through = begun.filter(|(name, change)| is_through(ctx, name, **change));
-    let through = Vec::from_iter(through.map(|(name, _)| name.clone()));
+    let mut through = Vec::from_iter(through.map(|(name, _)| name.clone()));
+    if awaits_last_answers(ctx, project, candidate, &through) {
+        // The sites are excused until a service that had no predecessor is through.
+        through.retain(|name| candidate.changes.get(name).is_some_and(|change| !change.keeps_serving));
+    }
     (!through.is_empty() && find_missing_for_release(ctx, project).is_none())
         .then_some(ReleaseStep::Through(through))
 }
@@ -74,12 +86,7 @@ fn is_through(ctx: &PlanContext<'_>, name: &ServiceName, change: ChangedMember) 
             || (!change.is_step && newest.any(|claim| ctx.is_healthy(&slot, claim)))
             || has_never_fitted(ctx, &slot)
     };
-    !service.stopped && !is_rolling(ctx, name) && ctx.state.replica_slots(service).all(is_good)
-}
-
-fn is_rolling(ctx: &PlanContext<'_>, name: &ServiceName) -> bool {
-    ctx.state.running_rollout(name).is_some()
-        && ctx.state.rollouts.get(name).is_none_or(|progress| progress.stage != RolloutStage::Done)
+    !service.stopped && !ctx.state.is_rolling(name) && ctx.state.replica_slots(service).all(is_good)
 }
 
 fn find_failure<'a>(
@@ -127,7 +134,8 @@ fn explain_cordon(ctx: &PlanContext<'_>, name: &ServiceName) -> Option<String> {
 
 fn explain_dead(ctx: &PlanContext<'_>, service: &ServiceRecord) -> Option<String> {
     let name = &service.spec.name;
-    if is_rolling(ctx, name) || ctx.state.is_held(name) || find_inherited_failure(ctx, service).is_some() {
+    if ctx.state.is_rolling(name) || ctx.state.is_held(name) || find_inherited_failure(ctx, service).is_some()
+    {
         return None;
     }
     explain_dead_version(
@@ -149,7 +157,7 @@ fn explain_unplaceable(
     };
     let (slot, refusals) = find_refused(name).filter(|_| !candidate.earlier.is_empty())?;
     let mut begun = candidate.changes.iter().filter(|(_, change)| change.turn == ReleaseTurn::Begun);
-    let may_fit_later = begun.any(|(other, _)| find_refused(other).is_none() && is_rolling(ctx, other))
+    let may_fit_later = begun.any(|(other, _)| find_refused(other).is_none() && ctx.state.is_rolling(other))
         || !ctx.migrations.is_empty()
         || !ctx.planned_moves.is_empty()
         || ctx.state.claims_of(name).any(|(_, claim)| !ctx.state.is_claim_active(claim))

@@ -24,6 +24,7 @@ use crate::holds::explain_hold;
 use crate::placement::{PlacementRequest, choose_node};
 use crate::relations::start_order::explain_unmet;
 use crate::relations::stop_order::stop_dependants;
+use crate::release_answers::find_overtime;
 use crate::release_waits::{explain_release_wait, find_cordon_obstacle};
 use crate::supplies::{MissingSupply, explain_unsupplied_version, find_missing_for_replacement};
 use crate::waiting::find_stop_purpose;
@@ -75,6 +76,7 @@ pub(super) fn drive_rollouts(ctx: &mut PlanContext<'_>) {
         if service.spec.update.is_none() || progress.previous.is_none() {
             policy.healthy_for = Millis(0);
         }
+        policy.healthy_for = policy.healthy_for + find_overtime(ctx, &record.service);
         // If the service has several instances, at least one keeps running.
         policy.parallel = policy.parallel.min(ctx.state.count_replicas(service).saturating_sub(1)).max(1);
         let head = progress

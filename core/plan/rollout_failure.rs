@@ -14,6 +14,7 @@ use crate::host_network::{has_better_network_elsewhere, is_start_excused};
 use crate::image_traits::awaits_image_check;
 use crate::move_obstacles::{PlacedInstance, can_go_elsewhere};
 use crate::placement::{PlacementRequest, choose_node};
+use crate::release_answers::explain_failed_answers;
 
 /// A version has failed after this many consecutive exits.
 const MAX_ENDS: u32 = 3;
@@ -35,8 +36,11 @@ fn find_way_back<'a>(ctx: &PlanContext<'_>, service: &'a ServiceRecord) -> Optio
     if ctx.state.find_member_change(&service.spec.name).is_some() {
         return None;
     }
-    let standard =
-        if service.spec.restart.when == RestartWhen::Always { ctx.state.on_failure } else { OnFailure::Hold };
+    let spec = &service.spec;
+    // Only a release finds out whether a new version has converted its data.
+    let may_have_converted = spec.looks_imported() && !spec.starts_first && ctx.state.writes_data(spec);
+    let may_return = spec.restart.when == RestartWhen::Always && !may_have_converted;
+    let standard = if may_return { ctx.state.on_failure } else { OnFailure::Hold };
     let choice = service.spec.update.and_then(|policy| policy.on_failure).unwrap_or(standard);
     let progress =
         ctx.state.rollouts.get(&service.spec.name).filter(|progress| progress.stage != RolloutStage::Done)?;
@@ -145,8 +149,16 @@ pub(super) fn roll_back_unplaceable(ctx: &mut PlanContext<'_>) {
     ctx.plan.commands.append(&mut ctx.rollbacks);
 }
 
-/// Explains why the new version has failed, if one of its instances shows that.
+/// Explains why the new version has failed, if one of its instances or a site of its project shows that.
 pub(super) fn explain_dead_version(
+    ctx: &PlanContext<'_>,
+    rollout: &RolloutRecord,
+    service: &ServiceRecord,
+) -> Option<String> {
+    explain_dead_slots(ctx, rollout, service).or_else(|| explain_failed_answers(ctx, &rollout.service))
+}
+
+fn explain_dead_slots(
     ctx: &PlanContext<'_>,
     rollout: &RolloutRecord,
     service: &ServiceRecord,

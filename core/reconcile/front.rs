@@ -92,12 +92,17 @@ impl FrontRouter {
         let proven = BTreeSet::from_iter(earlier.proven.get(&spec.name).into_iter().flatten());
         let mut running = input.state.claims_of(&spec.name).map(|(_, claim)| service.spec_of(claim.version));
         let is_checked = running.all(|version| version.health.check.is_some());
+        let monitored = input.state.find_monitored_spare(&spec.name).map(|slot| slot.to_string());
+        let mut successor = None;
         for listed in
             input.catalogue.list_service(&spec.name).endpoints.into_iter().filter(|listed| listed.port > 0)
         {
             let is_local = listed.node.as_ref() == Some(&input.observed.me);
             let endpoint = FrontEndpoint { host: listed.host, port: listed.port, is_local };
             if is_checked || proven.contains(&endpoint) || input.answered.contains(&endpoint) {
+                if monitored.as_ref() == Some(&listed.id) {
+                    successor = Some(endpoint.clone());
+                }
                 routed.endpoints.push(endpoint);
             } else {
                 let named = routed.routes.iter().filter(|route| route.host != "*");
@@ -114,6 +119,9 @@ impl FrontRouter {
         }
         routed.endpoints.sort();
         self.proven.insert(spec.name.clone(), routed.endpoints.clone());
+        if let Some(successor) = successor {
+            routed.endpoints = vec![successor];
+        }
     }
 
     fn awaits_backing(&mut self, earlier: &Self, input: &RoutingInput<'_>, service: &ServiceRecord) -> bool {

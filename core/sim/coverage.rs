@@ -27,6 +27,8 @@ pub enum CoverageEvent {
     ReleasesReplaced,
     ReleasesRestored,
     CrashingImages,
+    ConvertingImages,
+    ImagesWithErrors,
     UnhealthyImages,
     MissingImages,
     FailingSteps,

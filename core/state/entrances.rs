@@ -218,7 +218,7 @@ impl<'a> EntranceFinder<'a> {
     /// home page broken, the probes ask for that, so a quiet site needs no second visitor to confirm it or to end it.
     /// No other page of a visitor is repeated, because even a GET may change something.
     fn choose_page(&self, spec: &ServiceSpec, route: &Route) -> String {
-        let root = if route.path.is_empty() { "/".to_owned() } else { format!("/{}/", route.path) };
+        let root = route.root_path();
         let home = name_page("GET", &root);
         let is_broken_at = |node: &NodeId| {
             let traffic = self.observed.nodes.get(node)?.report.traffic.as_ref()?.get(&spec.name)?;

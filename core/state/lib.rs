@@ -60,6 +60,7 @@ mod records;
 mod relations;
 mod release_mounts;
 mod release_rollback;
+mod release_trials;
 mod release_variables;
 mod releases;
 mod restores;
@@ -147,6 +148,7 @@ pub use records::patience::{PatienceChange, PatienceRecord, SlotPatience};
 pub use records::placement::{Hold, NodeSlots, SlotPorts};
 pub use records::plain_texts::{FormSecret, ReferringForm};
 pub use records::recovery::RecoveryRecord;
+pub use records::release_trials::{ReleaseTrial, SiteBaseline, TrialWriter, WriterStage};
 pub use records::releases::{
     CandidateRelease, ChangedMember, Release, ReleaseFailure, ReleaseFate, ReleaseMember, ReleaseMembers,
     ReleaseTurn,
@@ -214,6 +216,8 @@ pub struct State {
     pub rollouts: RecordTable<ServiceName, RolloutProgress>,
     /// The remembered releases of each project, by number.
     pub releases: RecordTable<(GroupName, u64), Release>,
+    /// What the unfinished release of each project is judged by.
+    pub release_trials: RecordTable<GroupName, ReleaseTrial>,
     /// The release of each project that is running or held.
     pub candidates: RecordTable<GroupName, CandidateRelease>,
     pub holds: RecordTable<ServiceName, Hold>,

@@ -15,7 +15,7 @@ use quorate_model::spec::{OnFailure, ServiceRole, ServiceSpec, Workload};
 
 use crate::{
     CandidateRelease, ChangedMember, Claim, Prerequisite, Release, ReleaseFate, ReleaseTurn, RolloutStage,
-    ServiceRecord, State, Supply,
+    ServiceRecord, State, Supply, WriterStage,
 };
 
 impl State {
@@ -95,7 +95,8 @@ impl State {
     pub fn is_start_early(&self, name: &ServiceName, version: Version) -> bool {
         self.find_member_change(name).is_some_and(|(.., change)| {
             let is_newest = self.services.get(name).is_some_and(|service| service.version == version);
-            change.turn == ReleaseTurn::Waiting && (is_newest || !change.keeps_serving)
+            (change.turn == ReleaseTurn::Waiting && (is_newest || !change.keeps_serving))
+                || self.is_halted_for_inspection(name)
         })
     }
 
@@ -236,7 +237,8 @@ impl State {
         candidate.changes.keys().find(|name| self.is_irreversible(candidate, name))
     }
 
-    /// A new version may have converted its data, unless its file says that the earlier version can read them.
+    /// A new version may have converted its data, unless its node has found them unchanged, or its file says that the
+    /// earlier version can read them.
     pub(crate) fn is_irreversible(&self, candidate: &CandidateRelease, name: &ServiceName) -> bool {
         let has_run = candidate.changes.get(name).is_some_and(|change| change.has_started && !change.is_step);
         let Some(ServiceRecord { spec, .. }) = self.services.get(name).filter(|_| has_run) else {
@@ -252,11 +254,16 @@ impl State {
         has_predecessor
             && match spec.update.and_then(|policy| policy.on_failure) {
                 Some(choice) => choice == OnFailure::Hold,
-                None => !spec.starts_first && (self.writes_data(spec) || self.on_failure == OnFailure::Hold),
+                None => {
+                    let is_unchanged =
+                        self.find_trial_writer(name).is_some_and(|it| it.stage == WriterStage::Unchanged);
+                    let may_have_written = self.writes_data(spec) && !is_unchanged;
+                    !spec.starts_first && (may_have_written || self.on_failure == OnFailure::Hold)
+                }
             }
     }
 
-    fn writes_data(&self, spec: &ServiceSpec) -> bool {
+    pub fn writes_data(&self, spec: &ServiceSpec) -> bool {
         let Workload::Container(container) = &spec.workload else {
             return spec.stack.is_none() && spec.state.dir.is_some();
         };

@@ -123,6 +123,7 @@ sections! {
     41 slot_pairs Written::IfUsed,
     42 releases Written::IfUsed,
     43 candidates Written::IfUsed,
+    108 release_trials Written::IfUsed,
     93 plain_texts Written::IfUsed,
     98 value_rollbacks Written::IfUsed,
     99 reserved_variables Written::IfUsed,

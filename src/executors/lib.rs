@@ -20,6 +20,7 @@ mod exec;
 mod first_answer;
 mod health_probe;
 mod health_tracker;
+mod home_page;
 mod instances;
 mod inventory;
 mod last_output;
@@ -47,6 +48,7 @@ pub use accept_queues::{has_listener, list_waiting_clients};
 pub use addresses::explain_foreign_holder;
 pub use container::{ContainerExecutor, EngineAccess};
 pub use health_probe::run_as_instance;
+pub use home_page::ask_home_page;
 pub use instances::Instances;
 #[cfg(feature = "libvirt")]
 pub use libvirt::{DomainType, LibvirtExecutor};

@@ -65,3 +65,4 @@ pub mod ticks;
 pub mod token_file;
 pub mod volume_swap;
 pub mod watch_limits;
+pub mod written_data;

@@ -36,6 +36,7 @@ mod played_node;
 mod quotas;
 mod reach;
 pub mod recovery;
+mod release_trials;
 mod reporting;
 mod room;
 mod secret_keeper;

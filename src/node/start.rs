@@ -480,6 +480,7 @@ fn start_member_loops(context: &Arc<NodeContext>) {
     work.spawn(stored_snapshots::store_snapshots(context.clone()));
     work.spawn(rebuild::await_hosts(context.clone()));
     work.spawn(reach::address_announcement::announce_new_address(context.clone()));
+    work.spawn(crate::release_trials::answer_questions(context.clone()));
     work.spawn(network::service_watch::watch_entrances(context.clone()));
     work.spawn(network::service_watch::watch_accept_queues(context.clone()));
     work.spawn(fencing::survey_fence_tools(context.clone()));

@@ -92,3 +92,49 @@ fn a_bad_release_leaves_the_last_one_running_and_a_rollback_runs_no_step() {
     cluster.done(0, &["stop", "shop", "--wait"]);
     await_networks_removed(&cluster);
 }
+
+const SITE: &str = "name: shop
+services:
+  web:
+    image: IMAGE
+    pull_policy: never
+    init: true
+    restart: always
+    expose: [80]
+    volumes: ['files:/data']
+    x-quorate: {host: shop.example}
+    command:
+      - sh
+      - -c
+      - |
+        SCRIPT
+        busybox mkdir -p /www/cgi-bin
+        echo '#!/bin/sh\n        printf \"HTTP/1.0 STATUS\\r\\n\\r\\n\"' > /www/cgi-bin/index.cgi
+        busybox chmod +x /www/cgi-bin/index.cgi
+        exec busybox httpd -f -h /www
+volumes: {files: }
+";
+
+#[test]
+fn a_release_that_answers_errors_or_crashes_goes_back_unless_it_has_changed_its_volume() {
+    let cluster = form_pair();
+    let image = make_image(cluster.dir.path(), "answers");
+    let write_file = |status: &str, script: &str| {
+        let text = SITE.replace("IMAGE", &image.0).replace("STATUS", status).replace("SCRIPT", script);
+        cluster.write_text("compose.yaml", &text);
+    };
+    write_file("200 OK", "test -e /data/rows || echo old > /data/rows");
+    cluster.expect_text(DEPLOY, "shop");
+
+    write_file("500 Oops", "true");
+    cluster.expect_failure(DEPLOY, "status 500, although release 1 has served that page. It was taken back");
+
+    write_file("200 OK", "read rows < /data/rows; exit 1");
+    cluster.expect_failure(DEPLOY, "It was taken back, and release 1 serves");
+
+    write_file("200 OK", "echo new > /data/rows; exit 1");
+    cluster.expect_failure(DEPLOY, "It is held");
+
+    cluster.done(0, &["stop", "shop", "--wait"]);
+    await_networks_removed(&cluster);
+}

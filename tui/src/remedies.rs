@@ -127,7 +127,9 @@ impl App {
                 let member = failures
                     .map(|failure| &failure.service)
                     .find(|member| view.find_rollback_project(member) == Some(name));
-                (UiCommand::Rollback, service(member.unwrap_or(name)))
+                let mut sites = view.services.values();
+                let site = sites.find(|it| it.sites.iter().any(|site| site.rollback.as_ref() == Some(name)));
+                (UiCommand::Rollback, service(member.or(site.map(|it| &it.name)).unwrap_or(name)))
             }
             Remedy::Promote(name) => (UiCommand::Promote, service(name)),
             Remedy::ResumeRollout(name) => (UiCommand::Resume, service(name)),

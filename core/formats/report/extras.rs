@@ -47,6 +47,7 @@ report_extras! {
     network_health: Option<std::sync::Arc<quorate_model::observation::NetworkHealth>>;
     strain: Option<quorate_model::observation::Strain>;
     probes: Option<std::sync::Arc<quorate_model::probes::ProbeReport>>;
+    trials: Option<std::sync::Arc<quorate_model::trials::TrialReport>>;
     traffic: Option<std::sync::Arc<quorate_model::front::TrafficByService>>;
 }
 

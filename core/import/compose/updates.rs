@@ -52,8 +52,10 @@ fn write_update(project: &ComposeProject<'_>, service: &mut ComposeService, conf
             None => service.draft.set_text("update.order", "overlap"),
         }
     }
-    // The new version may have converted its files, so that the earlier one cannot read them.
-    let is_held = writes_data(service) && config.start_first.is_none();
+    // The new version may have converted its files, so that the earlier one cannot read them. Only a cluster that
+    // inspects the files can do without the key.
+    let is_held =
+        writes_data(service) && config.start_first.is_none() && !project.context.options.inspects_data();
     let draft = &mut service.draft;
     if let Some(choice) = config.on_failure.or(is_held.then_some(OnFailure::Hold)) {
         draft.set_text("update.on_failure", choice.name());

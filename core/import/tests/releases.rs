@@ -77,6 +77,18 @@ fn only_a_writer_is_held_unless_the_file_chooses() {
 }
 
 #[test]
+fn a_cluster_that_inspects_data_gets_only_the_choice_of_the_file() {
+    let options = ImportOptions { level: Some(FeatureLevel::V0_14), ..default_options() };
+    let paused = format!("{VOLUME}, deploy: {{update_config: {{failure_action: pause}}}}");
+    let [default, paused] = [VOLUME, &paused].map(|keys| import_with(keys, &options).0);
+    assert_eq!(
+        [&default, &paused].map(|spec| spec.update.unwrap().on_failure),
+        [None, Some(OnFailure::Hold)]
+    );
+    assert_eq!(default.instance_part(), paused.instance_part());
+}
+
+#[test]
 fn a_mistake_in_update_config_drops_only_its_key() {
     let (app, notes) =
         import_app("deploy: {update_config: {order: [a], delay: 1s, monitor: 1m30s, parallelism: 2}}");

@@ -7,6 +7,7 @@ mod access;
 mod counts;
 mod pages;
 mod routes;
+mod site_trouble;
 mod site_visits;
 mod site_watch;
 mod spec;
@@ -23,6 +24,7 @@ pub use self::routes::{
     FrontEndpoint, FrontInstance, FrontIssuer, FrontLogin, FrontPair, FrontRoutes, FrontStop, RoutedService,
     WwwRedirect,
 };
+pub use self::site_trouble::{FailureExtent, RequestTrouble, add_up_visits, judge_requests};
 pub use self::site_visits::{
     FailingPage, LONGEST_FAILURE_GAP, MAX_SLICES, SLICE_LENGTH, SiteVisits, SliceFailures, VisitSlice,
     VisitsByHost,

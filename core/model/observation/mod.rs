@@ -40,6 +40,7 @@ use crate::patience::PatienceVersion;
 use crate::probes::ProbeReport;
 use crate::reach::{LinkVerdict, PartitionSide, Reachability};
 use crate::spec::ExecutorKind;
+use crate::trials::TrialReport;
 use crate::units::{BootMs, CpuMillis, MemoryMib, Millis, WallMs};
 
 /// Everything a node reports with a heartbeat. A new field also needs its line in `core/formats/report/extras.rs`.
@@ -97,6 +98,8 @@ pub struct NodeReport {
     pub strain: Option<Strain>,
     /// `None` if the node probes nothing, as in a cell or before release 0.12.
     pub probes: Option<Arc<ProbeReport>>,
+    /// `None` if the node finds nothing out for releases, as in a cell or before release 0.14.
+    pub trials: Option<Arc<TrialReport>>,
 }
 
 impl NodeReport {
@@ -131,6 +134,7 @@ impl NodeReport {
             network_health: None,
             strain: None,
             probes: None,
+            trials: None,
         }
     }
 
@@ -184,6 +188,7 @@ impl NodeReport {
             network_health,
             strain,
             probes,
+            trials,
             heartbeat: _,
             last_answered: _,
             usage: _,
@@ -192,6 +197,7 @@ impl NodeReport {
         (node, boot, lease_epoch, wants_rejoin) == (&other.node, &other.boot, &other.lease_epoch, &other.wants_rejoin)
             && (pid, guard, patience, executors) == (&other.pid, &other.guard, &other.patience, &other.executors)
             && *units == other.units
+            && *trials == other.trials
             && room.is_same_status(&other.room)
             && *network_health == other.network_health
             && *freezes == other.freezes

@@ -244,7 +244,8 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
     let uptime = spec.health.min_uptime.unwrap_or(quorate_model::spec::DEFAULT_MIN_UPTIME);
     let uptime_ms = if ctx.has_real_waits { uptime.0 } else { behaviour.min_uptime_ms };
     let ready_ms = uptime_ms.max(if spec.health.check.is_some() { behaviour.ready_ms } else { 0 });
-    let is_bad = is_bad_version(&spec) || flaw == Some(ImageFlaw::Crashes);
+    let is_bad =
+        is_bad_version(&spec) || matches!(flaw, Some(ImageFlaw::Crashes | ImageFlaw::WritesAndCrashes));
     if is_bad {
         ctx.schedule_after(30_000, SimEvent::EndProcess { host: host.index, serial, kind: ExitKind::Failed });
     }

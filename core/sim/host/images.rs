@@ -11,16 +11,23 @@ pub(crate) enum ImageFlaw {
     FailsCheck,
     /// No registry has the image.
     Missing,
+    /// It passes its check, and answers every request with 500.
+    AnswersErrors,
+    /// It writes to its volumes before it crashes.
+    WritesAndCrashes,
 }
 
 impl ImageFlaw {
-    pub(crate) const ALL: [Self; 3] = [Self::Crashes, Self::FailsCheck, Self::Missing];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Crashes, Self::FailsCheck, Self::Missing, Self::AnswersErrors, Self::WritesAndCrashes];
 
     pub(crate) fn tag_suffix(self) -> &'static str {
         match self {
             Self::Crashes => "-crashes",
             Self::FailsCheck => "-sick",
             Self::Missing => "-missing",
+            Self::AnswersErrors => "-errors",
+            Self::WritesAndCrashes => "-converts",
         }
     }
 

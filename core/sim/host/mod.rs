@@ -32,6 +32,7 @@ mod sickness;
 mod stack_chores;
 pub(crate) mod standbys;
 pub(super) mod story;
+mod trials;
 pub(super) mod view_bugs;
 
 use quorate_model::ids::{BootId, MachineId, NodeId, RaftId};

@@ -38,8 +38,13 @@ impl SimNode {
         if !self.stands_aside {
             self.replica.tick(&mut host.disk.log, now, &mut ctx.random);
         }
-        let changed = self.update_inventory(host, ctx);
+        let mut changed = self.update_inventory(host, ctx);
         self.apply_committed(host, ctx, now);
+        if ctx.has_releases {
+            let slots =
+                self.inventory.clone().filter(|_| !self.state.candidates.is_empty()).unwrap_or_default();
+            changed |= self.trials.answer(&self.state, &host.name, &slots.into(), now);
+        }
         self.expire_lease(now);
         self.expire_fetches(now);
         // A new process learns the heartbeat interval only from State. In drawn worlds it adopts the interval late,
@@ -177,6 +182,8 @@ impl SimNode {
         beat: quorate_model::lease::LeaseHeartbeat,
     ) -> NodeReport {
         let acts = host.can_guard_act() && self.has_heard_guard;
+        let mut slots = self.inventory.clone().unwrap_or_default().into();
+        self.trials.pages.withhold_unproven(&self.state, &host.name, &mut slots);
         NodeReport {
             lease_epoch: beat.lease_epoch,
             wants_rejoin: beat.wants_rejoin,
@@ -194,7 +201,8 @@ impl SimNode {
             patience: host.guard_state.report_patience(self.session),
             executors: super::addresses::report_executors(host, ctx.now_us),
             networks: super::addresses::report_networks(host, ctx.now_us),
-            slots: self.inventory.clone().unwrap_or_default().into(),
+            slots,
+            trials: ctx.has_releases.then(|| self.trials.report.clone().into()),
             missed_write: host.disk.folders.missed_write.map(|serial| serial.to_string()),
             transfers: self.transfers.clone(),
             supplies: ctx.has_releases.then(|| super::images::report_supplies(&self.state, &host.name)),

@@ -40,6 +40,7 @@ pub(crate) struct SimNode {
     pub(crate) lease_holder: LeaseHolder,
     /// The guard's last report; nothing is reported before the first.
     pub(crate) inventory: Option<BTreeMap<SlotId, SlotReport>>,
+    pub(crate) trials: super::trials::SimTrials,
     /// True if the guard answered in the last tick. A node learns that its guard is back only from an answer.
     pub(crate) has_heard_guard: bool,
     pub(crate) transfers: Vec<TransferReport>,
@@ -104,6 +105,7 @@ impl SimNode {
             hashes: SimStateHashes::default(),
             lease_holder: holder,
             inventory: None,
+            trials: Default::default(),
             has_heard_guard: false,
             transfers: Vec::new(),
             data_failures: Vec::new(),

@@ -49,6 +49,7 @@ pub(crate) mod release_outcomes;
 pub(crate) mod release_pairs;
 pub(crate) mod release_roles;
 pub(crate) mod release_steps;
+pub(crate) mod release_trials;
 mod releases;
 mod shutdowns;
 mod sick_hosts;

@@ -68,6 +68,10 @@ pub(super) fn check_preemptions(
         if folders.is_some_and(|report| report.find_failure(slot, *token).is_some()) {
             continue;
         }
+        // Not a preemption: a failed release stops its new version, to see whether that has changed its data.
+        if state.is_halted_for_inspection(&slot.service) {
+            continue;
+        }
         // Not a preemption: the spare of a replaced release makes way for that of the next one.
         if state.is_wanted_spare(slot) && claim.version < service.version {
             continue;

@@ -76,7 +76,8 @@ pub(crate) fn check_fate(
     }
     if release.fate == ReleaseFate::Done {
         for (name, member) in release.members.iter().filter(|(name, _)| !edited.contains(*name)) {
-            let is_bad = ImageFlaw::of(&member.spec).is_some()
+            // A site that answers errors may replace one that did too.
+            let is_bad = ImageFlaw::of(&member.spec).is_some_and(|flaw| flaw != ImageFlaw::AnswersErrors)
                 && candidate.changes.contains_key(name)
                 && find_live(after, name).is_some_and(|service| service.wanted_count() > 0);
             if is_bad || has_other_image(after, member) {

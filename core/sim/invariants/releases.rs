@@ -8,7 +8,7 @@ use quorate_state::{ReleaseFate, State};
 
 use super::release_roles::{ServerChecker, check_roles};
 use super::release_steps::StepChecker;
-use super::{release_outcomes, release_steps};
+use super::{release_outcomes, release_steps, release_trials};
 use crate::CoverageEvent;
 use crate::ground_truth::CheckResult;
 use crate::host::SimHost;
@@ -108,6 +108,10 @@ impl ReleaseHistory {
                 AS_SAID,
                 release_outcomes::check_fate(before, after, (project, *number), &self.edited),
             ));
+            if asked.is_none() {
+                let verdict = release_trials::check_verdict(before, project, release.fate);
+                verdicts.push(("a_release_is_judged_by_its_answers_and_its_data", verdict));
+            }
             if is_restore || release.fate == ReleaseFate::TakenBack {
                 verdicts
                     .push(("no_rollback_runs_a_step", release_steps::check_rollback(before, after, project)));

@@ -8,6 +8,7 @@ use quorate_state::catalogue::{Absence, Catalogue, list_names};
 
 use super::look::Look;
 use crate::ground_truth::CheckResult;
+use crate::host::images::ImageFlaw;
 use crate::host::view_bugs;
 
 pub(super) fn check_catalogue(look: &Look<'_>) -> CheckResult {
@@ -53,7 +54,14 @@ pub(super) fn check_catalogue(look: &Look<'_>) -> CheckResult {
                 && (is_absent_as(Absence::NotKnown) || is_absent_as(Absence::DeadLink));
             // A member is also left out while it is neither the primary nor a replica that has caught up.
             let lacks_role = look.state.primaries.contains_key(name) && is_absent_as(Absence::LacksRole);
+            // An instance that answers nothing but errors is not healthy if its predecessor has served.
+            let answers_errors = host.processes.iter().any(|process| {
+                process.slot == past.slot
+                    && process.token == past.token
+                    && ImageFlaw::of(&process.spec) == Some(ImageFlaw::AnswersErrors)
+            });
             if is_wanted
+                && !answers_errors
                 && !lacks_role
                 && !is_stopping
                 && !is_marked

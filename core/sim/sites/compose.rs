@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quorate_import::{ForeignFormat, ImportOptions, InputFile, import_files};
 use quorate_model::ids::{GroupName, ServiceName};
+use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{ServiceRole, ServiceSpec};
 use quorate_state::State;
 
@@ -145,7 +146,11 @@ impl ComposeProject {
     pub(super) fn draw_upgrade(&mut self, random: &mut SimRandom) -> CoverageEvent {
         let image = if self.has_service[0] && random.has_chance(80) { "app" } else { "rows" };
         let (flaw, event) = match random.draw_below(10) {
-            0 | 1 => (Some((image, ImageFlaw::Crashes)), CoverageEvent::CrashingImages),
+            0 => (Some((image, ImageFlaw::Crashes)), CoverageEvent::CrashingImages),
+            1 => (Some((image, ImageFlaw::WritesAndCrashes)), CoverageEvent::ConvertingImages),
+            5 | 6 if self.shipping.is_routed && image == "app" => {
+                (Some((image, ImageFlaw::AnswersErrors)), CoverageEvent::ImagesWithErrors)
+            }
             2 => (Some((image, ImageFlaw::FailsCheck)), CoverageEvent::UnhealthyImages),
             3 => (Some((image, ImageFlaw::Missing)), CoverageEvent::MissingImages),
             4 if self.has_step() => (Some((STEP, ImageFlaw::Crashes)), CoverageEvent::FailingSteps),
@@ -207,7 +212,8 @@ impl ComposeProject {
     /// What `quorate deploy` would send, or `None` if the importer refuses the file.
     pub(super) fn import(&self, state: &State) -> Option<Vec<Arc<ServiceSpec>>> {
         let deployed = state.services.values().map(|service| ServiceSpec::clone(&service.spec)).collect();
-        let options = ImportOptions { deployed, ..ImportOptions::default() };
+        let level = Some(state.level).filter(|level| *level >= FeatureLevel::V0_14);
+        let options = ImportOptions { deployed, level, ..ImportOptions::default() };
         let file = InputFile { path: String::new(), text: self.write_file(state) };
         let options = ImportOptions { allows_any_node: self.loose.is_some(), ..options };
         let imported = import_files(ForeignFormat::Compose, &[file], &options, None).ok()?;

@@ -20,7 +20,7 @@ use crate::host::process::{ServiceBehaviour, SimProcess};
 use crate::invariants::release_roles::{ServerChecker, check_roles};
 use crate::invariants::release_steps::StepChecker;
 use crate::invariants::stack_members::StackFiles;
-use crate::invariants::{release_outcomes, release_pairs, release_steps};
+use crate::invariants::{release_outcomes, release_pairs, release_steps, release_trials};
 use crate::operator::newest_state;
 use crate::random::SimRandom;
 use crate::report::SeedsReport;
@@ -170,17 +170,41 @@ fn every_drawn_release_is_imported_with_its_keys() {
 #[test]
 fn each_bad_release_is_taken_back_and_a_false_fate_is_found() {
     for flaw in ImageFlaw::ALL.map(|flaw| ("app", flaw)).into_iter().chain([(STEP, ImageFlaw::Crashes)]) {
-        let mut shop = Shop::new();
+        let mut shop = Shop::with(|project| project.shipping.is_routed = true);
         let running = shop.begin_release(Some(flaw));
         shop.await_fate(ReleaseFate::TakenBack);
         for fate in [ReleaseFate::Done, ReleaseFate::TakenBack] {
             let mut forged = running.clone();
             forged.candidates.remove(&shop.group);
             forged.releases.update(&(shop.group.clone(), 2), |release| release.fate = fate);
-            assert!(
-                release_outcomes::check_fate(&running, &forged, (&shop.group, 2), &BTreeSet::new()).is_err()
-            );
+            let verdict = release_outcomes::check_fate(&running, &forged, (&shop.group, 2), &BTreeSet::new());
+            // Such a release may be done if the one before it failed too, which another checker judges.
+            assert_eq!(verdict.is_ok(), (flaw.1, fate) == (ImageFlaw::AnswersErrors, ReleaseFate::Done));
         }
+    }
+}
+
+#[test]
+fn a_version_that_stops_first_goes_back_unless_it_has_written_and_a_false_verdict_is_found() {
+    use ReleaseFate::{Done, Held, TakenBack};
+    for (flaw, fate, wrong) in [
+        (ImageFlaw::Crashes, TakenBack, None),
+        (ImageFlaw::AnswersErrors, TakenBack, Some(Done)),
+        (ImageFlaw::WritesAndCrashes, Held, Some(TakenBack)),
+    ] {
+        let mut shop = Shop::with(|it| (it.shipping.starts_first, it.shipping.is_routed) = (false, true));
+        let setting = Command::SetOnFailure(quorate_model::spec::OnFailure::RollBack);
+        shop.world.operator.add_request(&mut shop.world.ctx, setting, None);
+        shop.begin_release(Some(("app", flaw)));
+        let failed =
+            shop.run_until(|shop| shop.state().find_release(&shop.group, 2).unwrap().failure.is_some());
+        assert!(
+            wrong.is_none_or(|wrong| release_trials::check_verdict(&failed, &shop.group, wrong).is_err())
+        );
+        shop.await_fate(fate);
+        shop.run_until(|shop| {
+            shop.state().claims_of(&name("shop-app")).any(|(_, claim)| claim.stop.is_none())
+        });
     }
 }
 

@@ -101,6 +101,7 @@ impl EntryApplier<'_> {
             self.begin_attempt(&key.clone(), shard, Runner::Node(node.clone()))?;
         }
         let reply = self.put_claim(slot, claim);
+        self.note_trial_grant(slot, node, *version);
         self.change_member(&slot.service, |change| change.has_started |= is_newest);
         self.update_address_holder(&slot.service);
         self.state.record_ports(slot, ports);

@@ -72,6 +72,7 @@ mod recovery;
 mod recovery_tests;
 mod relations;
 mod release_rollback;
+mod release_trials;
 mod release_turns;
 mod releases;
 mod restores;

@@ -67,6 +67,7 @@ impl EntryApplier<'_> {
             because =
                 truncate_text(&format!("the way back is refused ({why}): {because}"), limits::TEXT_BYTES);
         }
+        self.forget_writers(project);
         unstarted.iter().for_each(|step| self.change_member(step, |it| it.turn = ReleaseTurn::Waiting));
         self.emit_note("project", project, Severity::Warning, format!("release {number} is held: {because}"));
         self.change_release(project, number, |release| {
@@ -80,6 +81,7 @@ impl EntryApplier<'_> {
         self.check_turn(project, Some(number))?;
         self.all_or_nothing(|entry, before| {
             let Some(candidate) = entry.state.candidates.remove(project) else { return Ok(Reply::Unchanged) };
+            entry.state.release_trials.remove(project);
             let rollback = before.plan_way_back(&candidate);
             entry.forget_unused_mounts(&candidate);
             // These may have a host or an address that a restored service takes back.

@@ -13,7 +13,7 @@ use crate::command::ReleaseStep;
 use crate::event::Severity;
 use crate::{
     ChangedMember, NodeStanding, Rejection, Release, ReleaseFailure, ReleaseFate, ReleaseTurn, Reply,
-    ServiceRecord, SlotRuns, StandbyTakeover,
+    ServiceRecord, SlotRuns, StandbyTakeover, WriterStage,
 };
 
 /// Covers the time until a dead node is declared lost, and clocks that differ.
@@ -32,10 +32,24 @@ impl EntryApplier<'_> {
         match step {
             ReleaseStep::Prepared => _ = self.state.candidates.update(project, |it| it.is_prepared = true),
             ReleaseStep::Through(names) => {
+                names.iter().for_each(|name| self.restart_watch(name));
                 names.iter().for_each(|name| self.change_member(name, |it| it.turn = ReleaseTurn::Through));
             }
             ReleaseStep::Fail { service, because } => self.fail_release(service, because),
             ReleaseStep::Conclude => self.conclude_release(project, number)?,
+            ReleaseStep::PreparedWithBaselines(sites) => {
+                self.state.candidates.update(project, |it| it.is_prepared = true);
+                self.record_baselines(project, sites);
+            }
+            ReleaseStep::HaltWriters => {
+                self.advance_writers(project, WriterStage::MayWrite, WriterStage::Halted);
+            }
+            ReleaseStep::ConcludeUnchanged => {
+                return self.all_or_nothing(|entry, _| {
+                    entry.advance_writers(project, WriterStage::Halted, WriterStage::Unchanged);
+                    entry.conclude_release(project, number).map(|()| Reply::Accepted)
+                });
+            }
         }
         self.give_turns(project);
         Ok(Reply::Accepted)
@@ -68,6 +82,7 @@ impl EntryApplier<'_> {
         }
         let number = candidate.number;
         self.state.candidates.remove(project);
+        self.state.release_trials.remove(project);
         self.change_release(project, number, |it| (it.fate, it.failure) = (ReleaseFate::Done, None));
         for name in candidate.changes.keys() {
             if self.state.held_job_version(name).is_some() {

@@ -80,6 +80,7 @@ impl EntryApplier<'_> {
         let project = &order.project;
         self.check_turn(project, order.replaces)?;
         let before = self.state.clone();
+        self.restart_trial(project);
         let unfinished = before.candidates.get(project);
         let mut candidate = unfinished.cloned().unwrap_or_default();
         self.record_way_back(project, &members, &mut candidate);
@@ -305,6 +306,7 @@ impl EntryApplier<'_> {
             self.forget_release(project, number);
         }
         self.state.candidates.remove(project);
+        self.state.release_trials.remove(project);
         self.remove_earlier_values(project);
     }
 }

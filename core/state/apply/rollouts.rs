@@ -247,6 +247,7 @@ impl EntryApplier<'_> {
         match step {
             OperationStep::Watch(found) => {
                 progress.watched.extend(found.iter().map(|run| (run.ordinal, *run)));
+                self.restart_watch(name);
             }
             OperationStep::Pause => progress.is_paused = true,
             OperationStep::Resume => progress.is_paused = false,

@@ -177,7 +177,7 @@ impl Command {
                 let words = format!("deploy {}{prune}{}", names.join(", "), data.unwrap_or_default());
                 asked(level, Influence::Release(specs, order), words)
             }
-            Self::AdvanceRelease { .. } => recorded(Level::V0_13),
+            Self::AdvanceRelease { step, .. } => recorded(step.required_level()),
             Self::Scale { service, replicas } => {
                 asked(Level::FIRST, Service(service), format!("scale {service} {replicas}"))
             }

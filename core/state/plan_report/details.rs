@@ -44,6 +44,7 @@ worded! {
         GroupOrder(ahead: ServiceName) => "{ahead} of its group comes first";
         ReleaseOrder(ahead: ServiceName, release: u64) => "{ahead} comes first in release {release}";
         ReleaseTurn(release: u64) => "it waits for its turn in release {release}";
+        DataInspection(release: u64) => "release {release} has failed, and goes back if its data are unchanged";
         StayingHealthy(slot: SlotId, span: Millis) => "{slot} has to stay healthy for {span}";
         BecomingHealthy(slot: SlotId, version: Version) => "{slot} has to become healthy in version {version} first";
         ReplacedAfterMove(slot: SlotId) => "{slot} is being moved, and is replaced afterwards";

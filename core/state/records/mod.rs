@@ -19,6 +19,7 @@ pub(crate) mod placement;
 pub(crate) mod plain_texts;
 pub(crate) mod primaries;
 pub(crate) mod recovery;
+pub(crate) mod release_trials;
 pub(crate) mod releases;
 pub(crate) mod rollouts;
 pub(crate) mod runs;

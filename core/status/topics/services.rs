@@ -64,12 +64,17 @@ fn word_site(
             advise_asking_why(narrator, name),
         )
     } else {
-        let logs = narrator.advise(
-            &Remedy::Logs(name.clone()),
-            &format!("read the output of {name}"),
-            "read its output",
-        );
-        (forms!["{host}: {share} % of requests fail.", "{share} % of a site's requests fail."], logs)
+        let advice = match &site.rollback {
+            Some(project) => {
+                narrator.advise(&Remedy::RollBack(project.clone()), "undo that release", "undo it")
+            }
+            None => narrator.advise(
+                &Remedy::Logs(name.clone()),
+                &format!("read the output of {name}"),
+                "read its output",
+            ),
+        };
+        (forms!["{host}: {share} % of requests fail.", "{share} % of a site's requests fail."], advice)
     };
     let cost = match &site.preceded_by {
         Some(what) => {

@@ -1,5 +1,6 @@
 //! The verdict on one host name, as plain data. Scripts rely on the field names and on the words.
 
+use quorate_model::ids::ServiceName;
 use quorate_model::units::WallMs;
 use quorate_state::event::Severity;
 use schemars::JsonSchema;
@@ -54,6 +55,9 @@ pub struct SiteView {
     /// The release or the event that came just before the trouble.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preceded_by: Option<String>,
+    /// The name for `quorate rollback`, if the trouble began soon after the newest release of the service's project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<ServiceName>,
     /// When a visitor last got a good answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_answer: Option<WallMs>,

@@ -1,23 +1,22 @@
 //! Gives each host name one verdict: serving, failing in part, down or unknown. The status, alerts, messages, incidents
 //! and availability all read it.
 //!
-//! The evidence is what visitors got (`requests`), the certificates of the fronts, and the probes (`verdict`). A front
+//! The evidence is what visitors got (`core/model/front/site_trouble.rs`), the certificates of the fronts, and the probes (`verdict`). A front
 //! has already left out the errors on pages that never worked (`core/model/front/site_watch.rs`).
 
 mod causes;
 pub(crate) mod fronts;
-mod requests;
 mod verdict;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_model::front::add_up_visits;
 use quorate_model::observation::Health;
 use quorate_model::routes::list_routes;
 use quorate_state::event::Severity;
 
 use self::fronts::FrontFacts;
-use self::requests::add_up_visits;
 use self::verdict::SiteEvidence;
 use crate::context::ViewContext;
 use crate::model::cluster::{InstanceView, ServiceView};
@@ -99,13 +98,18 @@ pub(crate) fn add_site_problems(row: &ServiceView, problems: &mut Vec<Problem>) 
             problems.iter_mut().filter(|problem| problem.kind == ProblemKind::NoAnswer && !problem.quiet);
         probes.for_each(|problem| problem.level = Severity::Critical);
     }
+    if let Some(site) =
+        row.sites.iter().find(|it| it.cause == Some(SiteCause::Probe) && it.rollback.is_some())
+    {
+        let probes = problems.iter_mut().filter(|problem| problem.kind == ProblemKind::NoAnswer);
+        probes.for_each(|problem| problem.remedy = Some(causes::advise_on_requests(row, site)));
+    }
     let mut own = Vec::new();
     for site in row.sites.iter().filter(|site| site.has_own_trouble()) {
         let (kind, remedy) = match site.cause {
-            Some(SiteCause::Requests | SiteCause::Page) => (
-                ProblemKind::FailedRequests,
-                format!("see quorate logs {0} and quorate logs {0} --access", row.name),
-            ),
+            Some(SiteCause::Requests | SiteCause::Page) => {
+                (ProblemKind::FailedRequests, causes::advise_on_requests(row, site))
+            }
             Some(SiteCause::Certificate) => (ProblemKind::Certificate, causes::advise_on_certificate(site)),
             _ => continue,
         };

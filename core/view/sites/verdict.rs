@@ -3,17 +3,16 @@
 use std::collections::BTreeSet;
 
 use quorate_model::certificates::CertificateState;
-use quorate_model::front::SiteVisits;
+use quorate_model::front::{FailureExtent, RequestTrouble, SiteVisits, judge_requests};
 use quorate_model::ids::NodeId;
-use quorate_model::probes::{EntranceKind, FAILURE_PATIENCE, MAX_ROUTES_PER_SERVICE};
+use quorate_model::probes::{EntranceKind, FAILURE_PATIENCE, MAX_ROUTES_PER_SERVICE, NoAnswer};
 use quorate_model::routes::choose_sample_name;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::entrances::Probers;
 use quorate_state::event::Severity;
 
-use super::causes::find_predecessor;
+use super::causes::{find_predecessor, find_rollback};
 use super::fronts::FrontFacts;
-use super::requests::{FailureExtent, RequestTrouble, judge_requests};
 use crate::context::ViewContext;
 use crate::model::cluster::ServiceView;
 use crate::model::sites::{SiteCause, SiteState, SiteView};
@@ -96,6 +95,7 @@ impl SiteEvidence<'_> {
             failing_pages: Vec::new(),
             may_be_scan: false,
             preceded_by: None,
+            rollback: None,
             last_answer: self.visits.last_answer,
             last_failure: failures.map(|failures| failures.until).max(),
         }
@@ -150,20 +150,13 @@ impl SiteEvidence<'_> {
         let earlier = self.find_earlier(&ProblemKind::FailedRequests);
         let was_down = ctx.episodes.find_outage(&row.name).is_some();
         let extent = earlier.map(|_| if was_down { FailureExtent::All } else { FailureExtent::Part });
-        let RequestTrouble { extent, since, percent, is_confirmed, may_be_scan, is_hang, pages } =
+        let trouble =
             judge_requests(&self.visits, extent, self.serves_since.unwrap_or_default(), ctx.input.at)?;
+        let mut sentence = trouble.describe(name);
+        let RequestTrouble { extent, since, percent, is_confirmed, may_be_scan, is_hang, pages } = trouble;
         // The fronts forget the beginning of long trouble.
         let since = earlier.and_then(|problem| problem.since).unwrap_or(since);
         let preceded_by = find_predecessor(ctx.state, row, since);
-        let named = join_with_and(&pages);
-        let mut sentence = match extent {
-            FailureExtent::OnePage => format!("every request for {named} on {name} fails"),
-            FailureExtent::Part => format!("{percent} % of the requests for {name} fail"),
-            FailureExtent::All => format!("all requests for {name} fail"),
-        };
-        if extent != FailureExtent::OnePage && !pages.is_empty() {
-            sentence += &format!(", mostly {named}");
-        }
         if is_hang {
             sentence += "; they hang until their visitors give up";
         } else if may_be_scan {
@@ -183,6 +176,7 @@ impl SiteEvidence<'_> {
             failing_pages: pages,
             may_be_scan,
             preceded_by,
+            rollback: find_rollback(ctx.state, row, since).filter(|_| !may_be_scan),
             ..self.begin_trouble(is_down, cause, sentence, since)
         })
     }
@@ -274,6 +268,9 @@ impl SiteEvidence<'_> {
         let is_down = hosts.len() >= self.fronts.hosts.len().min(MAX_ROUTES_PER_SERVICE) && !is_contradicted;
         Some(SiteView {
             preceded_by: find_predecessor(self.ctx.state, self.row, since),
+            // A probe that gets no answer at all has rather met a fault of the network.
+            rollback: find_rollback(self.ctx.state, self.row, since)
+                .filter(|_| matches!(why, NoAnswer::Status(_))),
             ..self.begin_trouble(is_down, SiteCause::Probe, describe_failure(entrance, *why, accusers), since)
         })
     }

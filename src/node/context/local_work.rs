@@ -28,6 +28,7 @@ use crate::context::standby_work::{StandbySlot, StandbyWork};
 use crate::context::supply_board::SupplyBoard;
 use crate::context::traffic_board::TrafficBoard;
 use crate::context::trend_board::TrendBoard;
+use crate::context::trial_board::TrialBoard;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GuardRenewal {
@@ -58,6 +59,7 @@ pub(crate) struct LocalWork {
     pub(crate) traffic: TrafficBoard,
     pub(crate) front_ports: FrontPorts,
     pub(crate) trends: TrendBoard,
+    pub(crate) trials: Mutex<TrialBoard>,
     pub(crate) transfers: Mutex<BTreeMap<OperationId, TransferReport>>,
     pub(crate) staged_manifests: StagedManifests,
     pub(crate) incoming_machines: Mutex<BTreeMap<OperationId, IncomingMachine>>,
@@ -95,6 +97,7 @@ impl LocalWork {
             usage: Mutex::default(),
             traffic: TrafficBoard::default(),
             front_ports: FrontPorts::default(),
+            trials: Mutex::default(),
             transfers: Mutex::new(leftover_transfers),
             staged_manifests: Mutex::default(),
             incoming_machines: Mutex::default(),

@@ -34,6 +34,7 @@ pub(super) mod supply_board;
 pub(super) mod this_node;
 pub(super) mod traffic_board;
 pub(super) mod trend_board;
+pub(crate) mod trial_board;
 pub(super) mod views;
 pub(super) mod wakeups;
 
@@ -190,6 +191,11 @@ impl NodeContext {
         let lease_standing = state.nodes.get(self.node_id()).map(|record| record.lease_standing());
         let wants_rejoin = lock(&self.leases.holder).needs_rejoin(lease_standing);
         let mut local = self.local_work.local_report(self.node_id().clone(), self.this.boot.clone());
+        if self.local_work.instances.is_some() {
+            let trials = lock(&self.local_work.trials);
+            trials.pages.withhold_unproven(state, self.node_id(), &mut local.slots);
+            local.trials = Some(trials.build_report().into());
+        }
         let lease_left = lock(&self.leases.holder).longest_time_left(boot_now());
         local.guard.answering &= !state.is_lease_of_lost_terms(self.node_id(), lease_left);
         NodeReport {

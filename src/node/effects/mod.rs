@@ -140,6 +140,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             let start = private_ports::bind_private_ports(context, start);
             let start = member_hosts::add_to_start(&context.applied_state(), context.node_id(), start);
             let start = add_release_variables(&context.applied_state(), start);
+            crate::release_trials::watch_data(context, &start).await;
             let started = instances()?.start_instance(start).await;
             if let (Some(operation), Ok(())) = (state_from, &started) {
                 live_migration::report_pause(&context.local_work, &context.wakeups, operation);

@@ -40,6 +40,7 @@ mod random;
 mod rebalance;
 mod recovery;
 mod relations;
+mod release_answers;
 mod release_roles;
 mod releases;
 mod rollouts;

@@ -68,6 +68,8 @@ pub struct World {
     pub sick: BTreeSet<NodeId>,
     /// Every command that the planner has proposed, in order.
     pub log: Vec<Command>,
+    /// The time of the next proposal.
+    pub at: WallMs,
     planner: RefCell<Planner>,
 }
 
@@ -106,6 +108,7 @@ impl World {
         let mut world = Self {
             state: State::empty(),
             observed,
+            at: WallMs(0),
             up: BTreeSet::new(),
             fence: Some(FenceOutcome::ProvenOff { output: "off".to_owned() }),
             missing: BTreeMap::new(),
@@ -185,7 +188,7 @@ impl World {
             .map(|(actor, command)| Proposal {
                 request_id: None,
                 actor,
-                proposed_at: WallMs(0),
+                proposed_at: self.at,
                 expected_revision: None,
                 command,
             })

@@ -23,6 +23,7 @@ MAX_OVERHEAD = 2.0
 SYMPTOMS = {
     Fault.CRASH: "this release crashes",
     Fault.CHECK: "health check",
+    Fault.ERRORS: "home page with the status 500",
     Fault.MIGRATION: "no_such_table",
     Fault.TAG: "shop:mistyped",
 }

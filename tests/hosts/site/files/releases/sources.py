@@ -21,6 +21,7 @@ class Fault(StrEnum):
     NONE = "none"
     CRASH = "crash"
     CHECK = "check"
+    ERRORS = "errors"
     MIGRATION = "migration"
     TAG = "tag"
 

@@ -42,6 +42,7 @@ class Project:
     worker: str = "worker"
     volume: str = "orders"
     is_shop_slow: bool = False
+    is_shop_crashing: bool = False
     token: str = "token-0"
 
     def describe_web(self):
@@ -65,6 +66,8 @@ class Project:
         mount = f"{self.volume}:/orders"
         web = {"command": "sh /ledger.sh shop /orders 80", "expose": [80], "volumes": [mount, "./ledger.sh:/ledger.sh:ro"]}
         web["environment"] = {"TOKEN": "${TOKEN}"} | ({"DELAY": "1"} if self.is_shop_slow else {})
+        if self.is_shop_crashing:
+            web["command"] = "sh -c 'exit 1'"
         return {
             "name": "shop",
             "services": {

@@ -119,6 +119,17 @@ def release_wrong_tag(turn):
 
 
 @step()
+def release_crash(turn):
+    """The new version has changed nothing in its volume, so the release has to go back by itself."""
+    turn.owner.project.is_shop_crashing = True
+    with contextlib.suppress(Failure):
+        turn.owner.deploy("shop")
+        turn.report("a release that crashes was reported as done")
+    turn.owner.project.is_shop_crashing = False
+    turn.witness.await_writes("shop")
+
+
+@step()
 def change_replicas(turn):
     project = turn.owner.project
     project.web_replicas = 3 if project.web_replicas == 2 else 2

@@ -12,7 +12,8 @@ from shop.models import Upload
 
 
 def visit(request: HttpRequest) -> JsonResponse:
-    if FAULT == "check":
+    # Only the health check asks for another name.
+    if FAULT == "check" or (FAULT == "errors" and request.get_host() == "shop.example"):
         return JsonResponse({"release": RELEASE}, status=500)
     upload = Upload.objects.create(file=request.FILES["file"]) if request.method == "POST" else Upload.objects.last()
     return JsonResponse({"release": RELEASE, "newest": upload and upload.file.name})

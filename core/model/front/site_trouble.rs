@@ -8,11 +8,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use quorate_model::front::{
-    FailingPage, HostTraffic, LONGEST_FAILURE_GAP, MAX_SLICES, RequestStreak, SLICE_LENGTH, SiteVisits,
-    SliceFailures, VisitSlice,
+use serde::{Deserialize, Serialize};
+
+use super::site_visits::{
+    FailingPage, LONGEST_FAILURE_GAP, MAX_SLICES, SLICE_LENGTH, SiteVisits, SliceFailures, VisitSlice,
 };
-use quorate_model::units::{Millis, WallMs};
+use super::streaks::RequestStreak;
+use super::traffic::HostTraffic;
+use crate::units::{Millis, WallMs};
 
 /// A site may fail this share of its requests. Trouble that has begun lasts down to half of it, so that a share near
 /// the limit does not flap.
@@ -41,8 +44,8 @@ const BROKEN_PAGE_FAILURES: u64 = 10;
 const MAX_SLICE_COUNT: u64 = 100_000_000;
 const MAX_NAMED_PAGES: usize = 3;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FailureExtent {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum FailureExtent {
     /// One page fails every time, but it has few of the site's requests.
     OnePage,
     Part,
@@ -50,7 +53,7 @@ pub(crate) enum FailureExtent {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RequestTrouble {
+pub struct RequestTrouble {
     pub extent: FailureExtent,
     pub since: WallMs,
     pub percent: u8,
@@ -63,8 +66,24 @@ pub(crate) struct RequestTrouble {
     pub pages: Vec<String>,
 }
 
+impl RequestTrouble {
+    /// `name` is the host name, or `*` for a site that takes every name.
+    pub fn describe(&self, name: &str) -> String {
+        let named = match self.pages.split_last() {
+            Some((last, others @ [_, ..])) => format!("{} and {last}", others.join(", ")),
+            Some(_) | None => self.pages.concat(),
+        };
+        let mostly = if named.is_empty() { String::new() } else { format!(", mostly {named}") };
+        match self.extent {
+            FailureExtent::OnePage => format!("every request for {named} on {name} fails"),
+            FailureExtent::Part => format!("{} % of the requests for {name} fail{mostly}", self.percent),
+            FailureExtent::All => format!("all requests for {name} fail{mostly}"),
+        }
+    }
+}
+
 /// Adds up the visits of all fronts, as far back as each of them remembers.
-pub(crate) fn add_up_visits<'a>(hosts: impl Iterator<Item = &'a HostTraffic>, name: &str) -> SiteVisits {
+pub fn add_up_visits<'a>(hosts: impl Iterator<Item = &'a HostTraffic>, name: &str) -> SiteVisits {
     let mut sum = SiteVisits::default();
     let mut horizon = WallMs(0);
     let mut streaks = Vec::new();
@@ -302,7 +321,7 @@ fn find_broken_page(visits: &SiteVisits, start: WallMs, now: WallMs) -> Option<R
 }
 
 /// `earlier` is the trouble in the previous view. Failures before `start` were those of instances that are gone.
-pub(crate) fn judge_requests(
+pub fn judge_requests(
     visits: &SiteVisits,
     earlier: Option<FailureExtent>,
     start: WallMs,
