@@ -193,7 +193,7 @@ fn a_version_that_stops_first_goes_back_unless_it_has_written_and_a_false_verdic
         (ImageFlaw::WritesAndCrashes, Held, Some(TakenBack)),
     ] {
         let mut shop = Shop::with(|it| (it.shipping.starts_first, it.shipping.is_routed) = (false, true));
-        let setting = Command::SetOnFailure(quorate_model::spec::OnFailure::RollBack);
+        let setting = Command::SetOnFailure(OnFailure::RollBack);
         shop.world.operator.add_request(&mut shop.world.ctx, setting, None);
         shop.begin_release(Some(("app", flaw)));
         let failed =
