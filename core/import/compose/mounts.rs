@@ -100,15 +100,10 @@ pub(super) fn translate_mounts<'a>(
         false => read_long_form(project.context, item),
     });
     let mut targets = BTreeSet::new();
-    // Compose compares the targets as they are written, and again once it has tidied those of the short form.
-    let tidy = |mount: &ComposeMount<'_>| {
-        if mount.item.is_scalar() { join_path("", &mount.target) } else { mount.target.clone() }
-    };
-    for mount in keep_last(keep_last(mounts.collect(), |mount| mount.target.clone()), tidy) {
+    for mount in drop_replaced(project.context, mounts.collect()) {
         let target = join_path("", &mount.target);
         if !targets.insert(target.clone()) {
-            let remedy =
-                "remove one; to replace the mount of an earlier file, spell the target as that file does";
+            let remedy = "remove one; to replace the mount of an earlier file, write both targets without a final slash";
             project.context.refuse(&mount.item, format!("{target} has another mount already"), remedy);
             continue;
         }
@@ -125,6 +120,23 @@ pub(super) fn translate_mounts<'a>(
             }
         }
     }
+}
+
+/// Compose compares the targets as they are written, and again once it has tidied those of the short form. It does both
+/// after each file.
+fn drop_replaced<'a>(context: &ImportContext<'_>, mounts: Vec<ComposeMount<'a>>) -> Vec<ComposeMount<'a>> {
+    let tidy = |mount: &ComposeMount<'_>| {
+        if mount.item.is_scalar() { join_path("", &mount.target) } else { mount.target.clone() }
+    };
+    let mut kept: Vec<(String, ComposeMount<'a>)> = Vec::new();
+    for mount in mounts {
+        let file = context.find_path(&(&mount.item).into());
+        kept.retain(|(other_file, other)| {
+            if *other_file == file { other.target != mount.target } else { tidy(other) != mount.target }
+        });
+        kept.push((file, mount));
+    }
+    keep_last(kept.into_iter().map(|(_, mount)| mount).collect(), tidy)
 }
 
 fn read_short_form<'a>(context: &ImportContext<'_>, item: Field<'a>) -> Option<ComposeMount<'a>> {
