@@ -12,7 +12,7 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::named::Names;
 use quorate_model::spec::ServiceSpec;
 
-use crate::{Claim, ReleaseMembers, ServiceRecord, State};
+use crate::{Act, Claim, Rejection, ReleaseMembers, ServiceRecord, State};
 
 /// A service that has to let go of some data before another one starts.
 pub struct RivalWriter<'a> {
@@ -100,6 +100,40 @@ impl State {
                 service: name,
                 instance,
                 is_outdated,
+            })
+        })
+    }
+
+    /// Refuses to start a service outside a stack whose data another one has taken. A stack has a check of its own.
+    pub fn check_not_replaced(&self, service: &ServiceRecord) -> Result<(), Rejection> {
+        let name = &service.spec.name;
+        match self.find_replacing_member(service).filter(|_| service.spec.stack_owner().is_none()) {
+            Some(successor) => Err(Rejection::Refused {
+                because: format!(
+                    "{name} is no longer in the file of its project, and {successor} writes to its data"
+                ),
+                remedy: "add it to the file again, or roll the project back".into(),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Warns if a container begins to write the data of another project, as it does when its own project was renamed.
+    pub(crate) fn note_on_foreign_writer(&self, spec: &ServiceSpec) -> Option<String> {
+        let project = spec.group.as_ref().filter(|_| spec.writes_shareable_data())?;
+        let deployed = self.services.get(&spec.name).map(|service| &service.spec);
+        let others = self.services.values().filter(|it| it.wanted_count() > 0).map(|it| &it.spec);
+        others.filter(|other| other.group.as_ref() != Some(project)).find_map(|other| {
+            let source = spec.find_shared_source(other)?;
+            let (own, its) = (&spec.placement.constraints, &other.placement.constraints);
+            let may_meet = own == its || own.is_empty() || its.is_empty();
+            (may_meet && deployed.is_none_or(|old| old.find_shared_source(other).is_none())).then(|| {
+                format!(
+                    "{} and {} both write to {source}, and would run side by side; if one replaces the other, first run `{}`",
+                    spec.name,
+                    other.name,
+                    Act::Stop(other.name.clone())
+                )
             })
         })
     }

@@ -159,9 +159,10 @@ impl State {
         }
         members.retain(|name, ReleaseMember { spec, .. }| {
             *spec = Arc::new(self.keep_protection(spec));
-            self.services
-                .get(name)
-                .is_none_or(|now| now.spec != *spec || now.deleting || (now.stopped && is_resumed(name)))
+            let comes_back = spec.stack_owner().is_none() && self.has_left_file(spec);
+            self.services.get(name).is_none_or(|now| {
+                now.spec != *spec || now.deleting || ((now.stopped || comes_back) && is_resumed(name))
+            })
         });
         ProjectRollback { kind, members, removed, still_required }
     }

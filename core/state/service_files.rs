@@ -46,6 +46,7 @@ impl State {
         own.chain(notes_on_names(&specs, others))
             .chain(notes_on_networks(&specs))
             .chain(specs.iter().filter_map(|spec| self.note_on_conversion(spec)))
+            .chain(specs.iter().filter_map(|spec| self.note_on_foreign_writer(spec)))
             .chain(specs.iter().filter_map(|spec| self.note_on_keeper(spec, &specs)))
             .chain(specs.iter().flat_map(|spec| {
                 let contested = self.list_contested_routes(spec).into_iter();

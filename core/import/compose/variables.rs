@@ -146,7 +146,10 @@ impl Interpolation<'_> {
             let message = format!("no .env file is read here, so ${name} has no value");
             return self.context.fail(self.at, message, &format!("write the value; or {USE_COMMAND_LINE}"));
         }
-        if value.is_none() && self.is_secret {
+        if value.is_none() && matches!(name, "QUORATE_COMMIT" | "QUORATE_RELEASE") {
+            let message = "these variables exist only in the running container, and are empty here; let the program read them, or write $$ in a shell command";
+            self.context.note_about(self.at, message, name);
+        } else if value.is_none() && self.is_secret {
             let message = "as in Compose, a $ in the value refers to a variable that is not set and so is empty; to keep the $, put the value in single quotes";
             self.context.note(self.at, message);
         } else if value.is_none() && self.context.options.is_archive {

@@ -238,8 +238,10 @@ pub(super) fn parse_service_document(
     let spec = database::add_database(&map, spec)?;
     let spec = front::add_front(&map, spec)?;
     let spec = primary::add_primary(&map, spec, defaults.knows_auto_sync)?;
-    let spec = super::private_ports::add_listen(&map, spec)?;
-    let spec = if is_job { spec } else { super::role::add_role(&map, spec)? };
+    let mut spec = super::private_ports::add_listen(&map, spec)?;
+    if let Some(field) = map.get("role").filter(|_| !is_job) {
+        spec.recorded_role = super::role::parse_role(&field, spec.allows_either_role())?;
+    }
     if let Some((why, remedy)) = spec.find_start_first_conflict(is_exclusive) {
         return map
             .get("update")?

@@ -7,8 +7,8 @@ use super::health::DEFAULT_MIN_UPTIME;
 use super::relations::EVERY_NODE;
 use super::stop::SIGTERM;
 use super::{
-    ContainerOptions, HealthCheck, HealthProbe, JobPolicy, Priority, Relations, RestartWhen, ServiceSpec,
-    Workload,
+    ContainerOptions, HealthCheck, HealthProbe, JobPolicy, Priority, Relations, RestartWhen, ServiceRole,
+    ServiceSpec, Workload,
 };
 use crate::data::MaxLoss;
 use crate::ids::GroupName;
@@ -80,6 +80,31 @@ impl ServiceSpec {
     /// The number of instances in a summary: `x3`, or `on every node`.
     pub fn describe_replicas(&self) -> String {
         if self.is_on_every_node() { "on every node".to_owned() } else { format!("x{}", self.replicas) }
+    }
+
+    pub fn role(&self) -> ServiceRole {
+        match self.recorded_role {
+            _ if self.job.is_some() => ServiceRole::Job,
+            Some(role) => role,
+            None if self.allows_either_role() => ServiceRole::Step,
+            None => ServiceRole::Server,
+        }
+    }
+
+    /// False if the other keys leave no choice: what is always restarted, or has a health check, is a server.
+    pub fn allows_either_role(&self) -> bool {
+        self.job.is_none() && self.restart.when != RestartWhen::Always && self.health.check.is_none()
+    }
+
+    /// True if the role is only the default of a service file, which a project does not rely on.
+    pub fn lacks_recorded_role(&self) -> bool {
+        self.recorded_role.is_none() && self.allows_either_role()
+    }
+
+    /// The role in a project of a cluster whose upgrade to 0.14 is not finished, and that therefore records none. Its nodes of
+    /// 0.13 take a service for a step only if another one waits for it.
+    pub fn role_in_project(&self, is_awaited: bool) -> ServiceRole {
+        if self.lacks_recorded_role() && !is_awaited { ServiceRole::Server } else { self.role() }
     }
 
     /// True if an instance writes data to its host.

@@ -9,8 +9,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{RestartWhen, ServiceSpec};
-use crate::document::{Fields, KeyDoc, key};
+use crate::document::{Field, KeyDoc, key};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -42,49 +41,19 @@ impl fmt::Display for ServiceRole {
     }
 }
 
-impl ServiceSpec {
-    pub fn role(&self) -> ServiceRole {
-        match self.recorded_role {
-            _ if self.job.is_some() => ServiceRole::Job,
-            Some(role) => role,
-            None if self.allows_either_role() => ServiceRole::Step,
-            None => ServiceRole::Server,
-        }
-    }
-
-    /// False if the other keys leave no choice: what is always restarted, or has a health check, is a server.
-    pub fn allows_either_role(&self) -> bool {
-        self.job.is_none() && self.restart.when != RestartWhen::Always && self.health.check.is_none()
-    }
-
-    /// True if the role is only the default of a service file, which a project does not rely on.
-    pub fn lacks_recorded_role(&self) -> bool {
-        self.recorded_role.is_none() && self.allows_either_role()
-    }
-
-    /// The role in a project of a cluster whose upgrade to 0.14 is not finished, and that therefore records none. Its nodes of
-    /// 0.13 take a service for a step only if another one waits for it.
-    pub fn role_in_project(&self, is_awaited: bool) -> ServiceRole {
-        if self.lacks_recorded_role() && !is_awaited { ServiceRole::Server } else { self.role() }
-    }
-}
-
 #[rustfmt::skip]
 pub(super) const KEYS: &[KeyDoc] = &[
     key("role", "server or step", "step if it has neither `restart: always` nor a health check", "role: server", "Whether the service keeps running, or does its work and ends. Others that start after a server wait until it is healthy, and after a step until it has finished").rank_last(),
 ];
 
-/// A role that the other keys imply is not recorded, so that earlier releases can read the service.
-pub(super) fn add_role(map: &Fields<'_>, mut spec: ServiceSpec) -> Option<ServiceSpec> {
-    let Some(field) = map.get("role") else { return Some(spec) };
+/// Returns the role to record. One that the other keys imply is not recorded, so that earlier releases can read the service.
+pub(super) fn parse_role(field: &Field<'_>, allows_either: bool) -> Option<Option<ServiceRole>> {
     let role = field.parse_choice(&ServiceRole::STATED)?;
-    if spec.allows_either_role() {
-        spec.recorded_role = Some(role);
-    } else if role == ServiceRole::Step {
+    if role == ServiceRole::Step && !allows_either {
         return field.report_error(
             "a step ends, so it can have neither restart: always nor a health check",
             "write restart: never or on_failure, and remove the health check",
         );
     }
-    Some(spec)
+    Some(allows_either.then_some(role))
 }

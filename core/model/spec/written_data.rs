@@ -31,9 +31,14 @@ impl ServiceSpec {
             return None;
         }
         let mut volumes = self.list_written_volumes();
-        volumes.find(|own| other.list_written_volumes().any(|its| its == *own)).or_else(|| {
-            let mut sources = self.list_written_sources();
-            sources.find(|own| other.list_written_sources().any(|its| lies_in(own, its) || lies_in(its, own)))
-        })
+        volumes
+            .find(|own| other.list_written_volumes().any(|its| its == *own))
+            .or_else(|| self.find_shared_source(other))
+    }
+
+    /// A folder of the host or a volume of the engine that both services would write to if they ran on one host.
+    pub fn find_shared_source<'a>(&'a self, other: &Self) -> Option<&'a str> {
+        let mut sources = self.list_written_sources();
+        sources.find(|own| other.list_written_sources().any(|its| lies_in(own, its) || lies_in(its, own)))
     }
 }

@@ -43,7 +43,17 @@ pub(crate) fn explain_unplaced(ctx: &PlanContext<'_>, service: &ServiceRecord) -
             };
             Some(wait_for(&writer.service, detail))
         })
-        .or_else(|| Some(replaced(ctx.state.find_replaced_writer(service)?, &spec.name)))
+        .or_else(|| {
+            let former = ctx.state.find_replaced_writer(service)?;
+            let (writer, claim) = ctx.state.claims_of(former).next()?;
+            // A former name that has not been stopped needs an operator.
+            Some(if ctx.service_record(former)?.wanted_count() > 0 {
+                replaced(former, &spec.name)
+            } else {
+                let (writer, service, node) = (writer.clone(), spec.name.clone(), claim.node.clone());
+                wait_for(former, RelationWait::EarlierWriter { writer, service, node })
+            })
+        })
         .or_else(|| {
             let giver = ctx.state.find_volume_giver(&spec.name)?;
             let (_, candidate, _) = ctx.state.find_member_change(giver)?;

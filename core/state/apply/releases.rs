@@ -59,7 +59,10 @@ impl EntryApplier<'_> {
             let is_held =
                 before.releases_of(project).next().is_some_and(|(_, it)| it.fate == ReleaseFate::Held);
             let has_open_step = members.values().any(|member| is_step_left_undone(before, member));
-            if is_same && prunes_nothing && !is_held && !has_open_step {
+            // A stack lists its services, so the return of one of those changes a spec.
+            let brings_back =
+                specs.iter().any(|spec| spec.stack_owner().is_none() && before.has_left_file(spec));
+            if is_same && prunes_nothing && !(is_held || has_open_step || brings_back) {
                 return Ok(reply);
             }
             *entry.state = before.clone();
@@ -174,7 +177,7 @@ impl EntryApplier<'_> {
             let is_member = wanted.contains_key(name)
                 || current.is_none_or(|(_, release)| release.members.contains_key(name))
                 || service.spec.stack_owner().is_some();
-            if is_member && !state.has_left_stack(&service.spec) && !candidate.changes.contains_key(name) {
+            if is_member && !state.has_left_file(&service.spec) && !candidate.changes.contains_key(name) {
                 candidate.earlier.entry(name.clone()).or_insert_with(|| describe_running(&state, service));
             }
         }
@@ -391,7 +394,7 @@ fn judge_change(
     }
     if let Some(old) = stored.filter(|old| old.spec.has_same_instance_spec(spec)) {
         // A version that had failed before the project had releases is not the one that runs.
-        let is_untried = candidate.earlier.contains_key(name) || state.has_left_stack(&old.spec);
+        let is_untried = candidate.earlier.contains_key(name) || state.has_left_file(&old.spec);
         let begun =
             ChangedMember { turn: ReleaseTurn::Begun, is_step, keeps_serving: false, has_started: true };
         let has_role = state.level >= FeatureLevel::V0_14;

@@ -40,6 +40,7 @@ impl EntryApplier<'_> {
         let is_retired = state.level >= FeatureLevel::V0_13
             && state.has_left_stack(&service.spec)
             && (service.stopped || state.find_replacing_member(service).is_some());
+        state.check_not_replaced(service)?;
         match service.spec.stack_owner() {
             Some(owner) if is_retired => {
                 self.check_may_join(&service.spec, owner, self.require_stack(owner)?)

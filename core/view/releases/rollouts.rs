@@ -149,7 +149,10 @@ pub(crate) fn describe_rollout(state: &State, service: &ServiceRecord) -> Option
                 state.group_rules(&service.spec).map(|rules| rules.describe_windows()).unwrap_or_default();
             format!("version {version} waits for its window, {windows}")
         }
-        _ if waiting.is_some() => format!("version {version} waits for its turn in the release"),
+        _ if waiting.is_some() => match waiting.and_then(|(project, ..)| state.find_running_step(project)) {
+            Some(step) => format!("version {version} waits for the step {}", step.service),
+            None => format!("version {version} waits for its turn in the release"),
+        },
         RolloutStage::Canary if !has_canaries(&service.spec) => {
             format!("version {version} starts beside the old instance")
         }

@@ -10,7 +10,7 @@ use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::observation::InstanceNote;
 use quorate_model::patience::Patience;
-use quorate_model::spec::Priority;
+use quorate_model::spec::{Priority, ServiceRole};
 use quorate_state::event::Severity;
 use quorate_state::plan_report::{Subject, WaitCause};
 use quorate_state::{Act, ServiceRecord, advise, find_address, format_address};
@@ -256,8 +256,11 @@ fn headline_with_quorum(
     if wanted == 0 {
         return ending(VerdictWord::Stopped, "scaled to 0; nothing of it runs");
     }
-    let ready =
-        format!("{healthy} of {} healthy", format_count(wanted as usize, "instance is", "instances are"));
+    let ready = if healthy > 0 && record.spec.recorded_role == Some(ServiceRole::Step) {
+        "the step is running".to_owned()
+    } else {
+        format!("{healthy} of {} healthy", format_count(wanted as usize, "instance is", "instances are"))
+    };
     if let Some(verdict) = headline_of_ended_work(ctx, instances, wanted) {
         return verdict;
     }

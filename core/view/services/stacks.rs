@@ -24,8 +24,7 @@ impl ClusterView {
             return owner;
         }
         let members = self.list_stack_members(&owner.name).into_iter();
-        let rank =
-            |it: &&Arc<ServiceView>| (it.verdict.level, it.spec.stack.is_none(), it.replicas.healthy > 0);
+        let rank = |it: &&Arc<ServiceView>| (it.verdict.level, it.spec.stack.is_none(), rank_as_witness(it));
         members.chain([owner]).max_by_key(rank).unwrap_or(owner)
     }
 }
@@ -45,6 +44,11 @@ impl ServiceView {
         }
         ReplicaCounts { healthy: healthy.min(wanted), ..self.replicas }
     }
+}
+
+/// Among services that are equally well, a running server tells most about its project, and a finished step least.
+fn rank_as_witness(service: &ServiceView) -> (bool, bool) {
+    (service.replicas.running > 0, service.replicas.healthy > 0)
 }
 
 /// `of_owner` has what concerns the stack's place and its data.
@@ -76,7 +80,7 @@ pub(crate) fn explain_stack(
 pub(crate) fn explain_project(view: &ClusterView, project: &GroupName) -> Option<Explanation> {
     let members = view.list_project(project);
     let services = || members.iter().filter_map(|spec| view.services.get(&spec.name));
-    let telling = services().max_by_key(|service| (service.verdict.level, service.replicas.healthy > 0));
+    let telling = services().max_by_key(|service| (service.verdict.level, rank_as_witness(service)));
     let (verdict, next) = match telling {
         Some(service) if service.verdict.level > crate::Severity::Ok => {
             (service.why.verdict.clone(), service.why.next.clone())

@@ -87,8 +87,14 @@ fn a_service_stops_before_another_one_writes_to_its_folder_or_to_one_inside_it()
         let mut world = with_release(FeatureLevel::NEWEST, &[("db:1", "/srv/rows", ""), ("web:1", "", "")]);
         carry_out(&mut world, release(&[("postgres:1", folder, ""), ("web:1", "", "")]));
         assert_eq!(take_changes(&mut world), "-db/0 +postgres/0");
+        let former = world.state.services.get(&"db".parse().unwrap()).unwrap().spec.clone();
+        assert!(world.try_ask(Command::Restart { service: former.name.clone() }).result.is_err());
+        carry_out(&mut world, Command::Deploy { spec: former });
+        assert_eq!(take_changes(&mut world), "");
         carry_out(&mut world, rollback(None));
         assert_eq!(take_changes(&mut world), "-postgres/0 +db/0");
+        let (_, current) = world.state.current_release(&"shop".parse().unwrap()).unwrap();
+        assert_eq!(Vec::from_iter(current.members.keys().map(|name| name.as_str())), ["db", "web"]);
     }
 }
 
@@ -108,4 +114,17 @@ fn a_file_that_lets_two_services_write_one_folder_stops_neither() {
         release(&[("db:1", "/srv/rows", ""), ("dump:1", "/srv/rows", ""), ("web:1", "", "")]),
     );
     assert_eq!(take_changes(&mut world), "+dump/0");
+}
+
+#[test]
+fn the_wording_of_a_plan_names_another_project_that_writes_the_same_folder() {
+    let world = with_release(FeatureLevel::NEWEST, &[("db:1", "/srv/rows", ""), ("web:1", "", "")]);
+    let count_notes = |folder: &str| {
+        let text = format!(
+            "{{name: pg, group: store, executor: docker, spec: {{image: pg, mounts: ['{folder}:/data']}}}}"
+        );
+        let notes = world.state.notes_on_services(&parse_services(&text, &SpecDefaults::default()).unwrap());
+        notes.iter().filter(|note| note.contains("quorate stop db")).count()
+    };
+    assert_eq!(["/srv/rows", "/srv/other"].map(count_notes), [1, 0]);
 }
