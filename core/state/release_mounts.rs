@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use quorate_model::ids::ServiceName;
 use quorate_model::image::WantedImage;
+use quorate_model::level::FeatureLevel;
 use quorate_model::mounts::{MountEdit, keep_outside_mounts, keep_volumes};
 use quorate_model::spec::ServiceSpec;
 use quorate_model::stack_volumes::VolumeLedger;
@@ -114,13 +116,36 @@ impl State {
         Some(earlier.map_or(new, |member| &*member.spec))
     }
 
+    /// The version that runs now, with the mounts that a rollback to `wanted` may keep. Data that have passed to this service
+    /// go back to their earlier writer, because no file has asked for both.
+    fn find_keepable_mounts(&self, name: &ServiceName, wanted: &ReleaseMembers) -> Option<ServiceSpec> {
+        let find_running =
+            |name: &ServiceName| self.list_started_specs(&self.services.get(name)?.spec).first().copied();
+        let running = find_running(name)?;
+        let mut kept = running.clone();
+        for other in wanted.values().map(|member| &member.spec).filter(|it| it.name != *name) {
+            let is_asked =
+                |spec: &ServiceSpec| !self.has_left_file(spec) && running.find_shared_data(spec).is_some();
+            let was_asked = wanted.get(name).is_some_and(|own| own.spec.find_shared_data(other).is_some());
+            if self.level >= FeatureLevel::V0_14
+                && !was_asked
+                && !find_running(&other.name).is_some_and(is_asked)
+            {
+                kept.drop_shared_mounts(other);
+            }
+        }
+        Some(kept)
+    }
+
     /// A rollback changes no data, so a path keeps the volume that a later release has given it.
     pub(crate) fn keep_later_volumes(&self, members: &mut ReleaseMembers) {
         let mut kept = Vec::new();
+        let wanted = members.clone();
         for member in members.values_mut() {
-            let stack = member.spec.stack_owner().and_then(|owner| self.stacks.get(owner));
-            let Some((stack, service)) = stack.zip(self.services.get(&member.spec.name)) else { continue };
-            if let Some(now) = self.list_started_specs(&service.spec).first()
+            let Some(stack) = member.spec.stack_owner().and_then(|owner| self.stacks.get(owner)) else {
+                continue;
+            };
+            if let Some(now) = &self.find_keepable_mounts(&member.spec.name, &wanted)
                 && now.stack_owner() == member.spec.stack_owner()
             {
                 kept.extend(keep_volumes(Arc::make_mut(&mut member.spec), now, &stack.ledger));
@@ -143,8 +168,9 @@ impl State {
             self.list_started_specs(&self.services.get(&spec.name)?.spec).first().copied()
         };
         let mut is_tied = false;
+        let wanted = members.clone();
         for member in members.values_mut() {
-            let Some(now) = find_running(&member.spec) else { continue };
+            let Some(now) = &self.find_keepable_mounts(&member.spec.name, &wanted) else { continue };
             let ledger =
                 now.stack_owner().and_then(|owner| self.stacks.get(owner)).map(|stack| &stack.ledger);
             is_tied |= keep_outside_mounts(Arc::make_mut(&mut member.spec), now, ledger);

@@ -159,7 +159,7 @@ impl State {
 
     pub fn find_running_step(&self, project: &GroupName) -> Option<&SlotId> {
         let changed = self.candidates.get(project).into_iter().flat_map(|it| it.changes.keys());
-        let members = self.find_project_owner(project).into_iter().flat_map(|it| self.list_stack_members(it));
+        let members = self.list_project_services(project).into_iter();
         let mut claims = changed.chain(members.map(|it| &it.spec.name)).flat_map(|name| self.claims_of(name));
         claims.find(|(slot, claim)| self.is_running_step(slot, claim)).map(|(slot, _)| slot)
     }

@@ -76,6 +76,11 @@ impl ServiceSpec {
         self.primary.is_some()
     }
 
+    /// The smallest number of instances with which the service can run.
+    pub fn count_fewest_replicas(&self) -> u32 {
+        self.primary.as_ref().map_or(1, |policy| policy.sync_among(1) + 1)
+    }
+
     /// Finds a key that does not fit `primary`. Returns the reason and the remedy.
     pub fn find_primary_conflict(&self) -> Option<(String, &'static str)> {
         let sync = self.primary.as_ref()?.sync_among(self.replicas);

@@ -1,5 +1,7 @@
 //! Finds the data that two containers both write, whatever kind of mount holds them.
 
+use std::sync::Arc;
+
 use super::{ServiceSpec, Workload};
 use crate::own_folders::{holds_no_data, is_whole_host_folder, lies_in};
 
@@ -34,6 +36,19 @@ impl ServiceSpec {
         volumes
             .find(|own| other.list_written_volumes().any(|its| its == *own))
             .or_else(|| self.find_shared_source(other))
+    }
+
+    /// Removes the mounts through which this container writes the data of another one.
+    pub fn drop_shared_mounts(&mut self, other: &Self) {
+        if let Workload::Container(container) = &mut self.workload {
+            let is_shared =
+                |own: &str| other.list_written_sources().any(|its| lies_in(own, its) || lies_in(its, own));
+            container.mounts.retain(|mount| mount.read_only || !is_shared(&mount.source));
+        }
+        if let Some(options) = &mut self.container {
+            let is_shared = |own: &str| other.list_written_volumes().any(|its| its == own);
+            Arc::make_mut(options).volumes.retain(|volume| volume.read_only || !is_shared(&volume.name));
+        }
     }
 
     /// A folder of the host or a volume of the engine that both services would write to if they ran on one host.

@@ -249,7 +249,11 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
     if is_bad {
         ctx.schedule_after(30_000, SimEvent::EndProcess { host: host.index, serial, kind: ExitKind::Failed });
     }
-    let is_never_ready = is_bad || flaw == Some(ImageFlaw::FailsCheck) || sickness == Some(Sickness::Check);
+    // No world lasts until a front's start period is over, so a front passes its check once the spell has ended.
+    let spell = host.sick_spell.as_ref().filter(|_| sickness == Some(Sickness::Check));
+    let cured_us = spell.filter(|_| spec.front.is_some()).map(|spell| spell.until_us);
+    let is_never_ready =
+        is_bad || flaw == Some(ImageFlaw::FailsCheck) || (spell.is_some() && cured_us.is_none());
     let process = SimProcess {
         serial,
         slot: slot.clone(),
@@ -257,7 +261,11 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
         restart,
         isolation,
         started_us: ctx.now_us,
-        ready_us: if is_never_ready { NEVER_READY } else { ctx.now_us + 1_000 * ready_ms },
+        ready_us: if is_never_ready {
+            NEVER_READY
+        } else {
+            cured_us.unwrap_or(ctx.now_us) + 1_000 * ready_ms
+        },
         has_turned_sick: false,
         found_writes: host.disk.folders.writes_in_place(slot),
         ignores_stop: behaviour.ignores_stop,

@@ -85,7 +85,7 @@ impl State {
     /// Why the quota of its group would refuse to scale this service from zero to one instance, if it would.
     pub fn find_first_instance_excess(&self, spec: &ServiceSpec) -> Option<String> {
         let group = spec.group.as_ref().filter(|group| self.groups.contains_key(*group))?;
-        let scaled = ServiceSpec { replicas: 1, ..spec.clone() };
+        let scaled = ServiceSpec { replicas: spec.count_fewest_replicas(), ..spec.clone() };
         let before = GroupDemand::of_services(self.list_counted_specs(group));
         let after = GroupDemand::of_services(self.list_counted_specs(group).chain([&scaled]));
         self.describe_excess(group, before, after)

@@ -544,7 +544,10 @@ fn describe_way_back(ctx: &ViewContext<'_>, record: &ServiceRecord) -> Option<Ne
                  because {excess}"
             )
             .into(),
-            None => advise!("you scale it up: {scale}", scale = Act::Scale(name.clone(), 1)),
+            None => advise!(
+                "you scale it up: {scale}",
+                scale = Act::Scale(name.clone(), record.spec.count_fewest_replicas())
+            ),
         },
         (false, false, _) => return None,
     };

@@ -57,8 +57,9 @@ fn a_step_without_dependants_is_awaited_and_no_deploy_or_rollback_cuts_or_repeat
 fn an_unchanged_step_that_has_failed_is_tried_again_before_anything_is_replaced() {
     let mut world = with_release(FeatureLevel::NEWEST, &[("migrate:1", "", STEP), ("web:1", "", "")]);
     carry_out(&mut world, Command::Restart { service: "migrate".parse().unwrap() });
-    end_migration(&mut world, 1);
     let second = [("migrate:1", "", STEP), ("web:2", "", "after: migrate")];
+    assert!(world.try_ask(release(&second)).result.is_err());
+    end_migration(&mut world, 1);
     carry_out(&mut world, release(&second));
     assert_eq!(running(&world), "migrate:1 web:1");
     end_migration(&mut world, 1);
@@ -127,4 +128,14 @@ fn the_wording_of_a_plan_names_another_project_that_writes_the_same_folder() {
         notes.iter().filter(|note| note.contains("quorate stop db")).count()
     };
     assert_eq!(["/srv/rows", "/srv/other"].map(count_notes), [1, 0]);
+}
+
+#[test]
+fn a_rollback_returns_a_folder_to_its_earlier_writer_alone() {
+    let mut world = with_release(FeatureLevel::NEWEST, &[("db:1", "/srv/rows", ""), ("web:1", "", "")]);
+    carry_out(&mut world, release(&[("db:2", "", ""), ("web:2", "/srv/rows", "")]));
+    carry_out(&mut world, rollback(None));
+    let writers = world.state.services.values().filter(|service| service.spec.writes_shareable_data());
+    assert_eq!(Vec::from_iter(writers.map(|service| service.spec.name.as_str())), ["db"]);
+    assert_eq!((running(&world).as_str(), fate(&world)), ("db:1 web:1", (3, ReleaseFate::Done)));
 }
