@@ -20,11 +20,11 @@ use quorate_state::{
     ServiceRecord, SlotRecord, State, slot_range,
 };
 
-use crate::capacity::{ClaimedCapacity, ReservedCapacity};
+use crate::data::room::RoomLedger;
+use crate::placement::capacity::{ClaimedCapacity, ReservedCapacity};
+use crate::placement::ranking::NodeRankings;
 use crate::primaries::is_behind;
-use crate::ranking::NodeRankings;
 use crate::relations::node_filter::{has_never_fitted, list_companions};
-use crate::room::RoomLedger;
 
 /// The slots and nodes that a pass examines.
 #[derive(Clone, Copy)]

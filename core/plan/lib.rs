@@ -2,94 +2,36 @@
 //! over State and the observations. The commands are proposed in order, and the next pass sees their results. The
 //! caches that [`Planner`] keeps between passes save work and never change a decision.
 
-mod address_handover;
 mod addresses;
-mod boot_watch;
-mod capacity;
 mod choices;
-mod consequences;
 mod context;
-mod conversion_checks;
-mod copy_trust;
 mod data;
-mod data_move;
-mod data_placement;
-mod disks;
-mod drain;
-mod drain_data;
-mod ended_runs;
-mod evidence;
-mod fault_migrations;
-mod fault_moves;
-mod fencing;
-mod forecast;
-mod forecast_copies;
-mod forecast_times;
-mod grants;
 mod holds;
-mod host_network;
-mod host_units;
-mod image_traits;
-mod job_attempts;
-mod joint_standbys;
+mod jobs;
 mod key_expiry;
-mod last_look;
-mod leadership;
-mod live_migration;
-mod membership;
-mod migration;
-mod move_obstacles;
-mod node_loss;
+mod moves;
 mod nodes;
 mod patience;
-mod place_faults;
 mod placement;
-mod preemption;
 mod preview;
-mod preview_containers;
-mod preview_data;
-mod preview_lines;
-mod preview_nodes;
 mod primaries;
-mod ranking;
-mod readiness;
-mod rebalance;
-mod recovery;
 mod relations;
-mod release_answers;
-mod release_data;
-mod release_waits;
 mod releases;
-mod rollback;
-mod rollout;
-mod rollout_failure;
-mod room;
-mod scheduler;
 mod session_expiry;
-mod shutdown;
-mod siblings;
-mod silent_engines;
-mod stack_moves;
-mod standby_duties;
-mod standby_failover;
-mod standby_nodes;
-mod stuck_data;
-mod supplies;
-mod supply_reports;
-mod surplus_claims;
 mod waiting;
-mod wrong_clocks;
 
-pub use crate::standby_duties::{list_standby_addresses, list_standby_network_users};
-pub use boot_watch::{BootVerdict, BootWatch};
-pub use consequences::list_changed_slots;
-pub use disks::{adds_data, has_sound_majority, may_keep_lease_without_disk};
-pub use evidence::evidence_checklist;
+pub use crate::data::standby_duties::{list_standby_addresses, list_standby_network_users};
+pub use data::disks::{adds_data, has_sound_majority, may_keep_lease_without_disk};
 pub use holds::plan_hold_expiry;
-pub use last_look::{PendingFenceAttempt, explain_withheld_fence};
-pub use node_loss::select_lost_nodes;
-pub use nodes::{check_attestation, check_leaving, heard_by};
-pub use preview::{PreviewOptions, preview_commands};
+pub use jobs::scheduler::{ScheduledSteps, Scheduler};
+pub use nodes::boot_watch::{BootVerdict, BootWatch};
+pub use nodes::evidence::evidence_checklist;
+pub use nodes::last_look::{PendingFenceAttempt, explain_withheld_fence};
+pub use nodes::liveness::{check_attestation, check_leaving, heard_by};
+pub use nodes::wrong_clocks::{find_majority_time, list_wrong_clocks};
+pub use preview::consequences::list_changed_slots;
+pub use preview::dry_run::{PreviewOptions, preview_commands};
+pub use preview::node_loss::select_lost_nodes;
 use quorate_model::ids::SlotId;
 use quorate_model::observation::{Observed, SlotReport, Verdicts};
 use quorate_model::probes::UnfitStandby;
@@ -97,14 +39,12 @@ use quorate_state::State;
 use quorate_state::changes::{ChangeTracker, SlotInterest};
 use quorate_state::command::Command;
 use quorate_state::plan_report::Plan;
-pub use rollout::plan_window_openings;
-pub use scheduler::{ScheduledSteps, Scheduler};
+pub use releases::rollout::plan_window_openings;
 pub use session_expiry::SessionClock;
-pub use wrong_clocks::{find_majority_time, list_wrong_clocks};
 
-use crate::capacity::ClaimedCapacity;
 use crate::context::{PlanContext, PlanScope};
 pub use crate::key_expiry::{TtlClock, plan_key_expiry};
+use crate::placement::capacity::ClaimedCapacity;
 
 /// Returns the next commands, the waiting report and the next Raft membership change. Examines every slot, and every
 /// node for each placement. This is the reference for [`Planner`]; the simulator checks that both agree.
@@ -119,7 +59,7 @@ pub fn plan(state: &State, observed: &Observed, verdicts: &Verdicts) -> Plan {
 pub fn list_unfit_standbys(state: &State, observed: &Observed, verdicts: &Verdicts) -> Vec<UnfitStandby> {
     let slots = state.standbys.keys().cloned().collect();
     let claimed = ClaimedCapacity::from_state(state);
-    readiness::list_unfit_standbys(&PlanContext::new(
+    data::readiness::list_unfit_standbys(&PlanContext::new(
         state,
         observed,
         verdicts,
@@ -133,7 +73,7 @@ pub fn list_unfit_standbys(state: &State, observed: &Observed, verdicts: &Verdic
 pub struct Planner {
     tracker: ChangeTracker,
     claimed: ClaimedCapacity,
-    rebalance_clock: rebalance::RebalanceClock,
+    rebalance_clock: moves::rebalance::RebalanceClock,
     displaced: choices::displaced_slots::DisplacedSlots,
     patience: patience::PatienceTracker,
 }
@@ -168,10 +108,10 @@ impl SlotInterest for Planner {
     }
 
     fn needs_attention(state: &State, observed: &Observed, slot: &SlotId) -> bool {
-        ended_runs::has_unrecorded_end(state, observed, slot)
-            || data::has_outdated_claim(state, slot)
-            || image_traits::has_unadopted_volume(state, observed, slot)
-            || addresses::holds_address(state, slot)
+        jobs::ended_runs::has_unrecorded_end(state, observed, slot)
+            || data::records::has_outdated_claim(state, slot)
+            || releases::image_traits::has_unadopted_volume(state, observed, slot)
+            || addresses::holders::holds_address(state, slot)
             || state.primaries.contains_key(&slot.service)
             || relations::stop_order::has_broken_relation(state, slot)
     }
@@ -179,38 +119,38 @@ impl SlotInterest for Planner {
 
 fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     // First, so that a run that completed is not mistaken for one that was interrupted.
-    stack_moves::record_recovered_members(&mut ctx);
-    ended_runs::record_ended_runs(&mut ctx);
+    moves::stack_moves::record_recovered_members(&mut ctx);
+    jobs::ended_runs::record_ended_runs(&mut ctx);
     // Before the rejoins, because a rejoin invalidates the proof that its node was fenced or attested dead.
-    evidence::end_proven_claims(&mut ctx);
-    nodes::plan_node_changes(&mut ctx);
-    fencing::drive_fencing(&mut ctx);
+    nodes::evidence::end_proven_claims(&mut ctx);
+    nodes::liveness::plan_node_changes(&mut ctx);
+    nodes::fencing::drive_fencing(&mut ctx);
     // Before the operations, so that none takes a replica down in the pass that begins a switchover.
     primaries::steps::drive_primaries(&mut ctx);
     // Before the confirmations and grants, so that `apply` refuses a failover of this pass to a suspect copy.
-    copy_trust::record_missed_writes(&mut ctx);
-    data::discover_data(&mut ctx);
-    image_traits::adopt_image_volumes(&mut ctx);
-    migration::drive_migrations(&mut ctx);
+    data::copy_trust::record_missed_writes(&mut ctx);
+    data::records::discover_data(&mut ctx);
+    releases::image_traits::adopt_image_volumes(&mut ctx);
+    moves::migration::drive_migrations(&mut ctx);
     // After the migrations, so that a folder is not confirmed in the pass that rolls its move back.
-    data::follow_data(&mut ctx);
+    data::records::follow_data(&mut ctx);
     // Before the drains, which would wait where a shutdown cannot.
-    shutdown::hand_over_instances(&mut ctx);
-    drain::drive_drains(&mut ctx);
-    surplus_claims::stop_surplus_claims(&mut ctx);
+    nodes::shutdown::hand_over_instances(&mut ctx);
+    moves::drain::drive_drains(&mut ctx);
+    placement::surplus_claims::stop_surplus_claims(&mut ctx);
     relations::stop_order::enforce_relations(&mut ctx);
-    rollout::drive_rollouts(&mut ctx);
-    fault_moves::move_failing_instances(&mut ctx);
+    releases::rollout::drive_rollouts(&mut ctx);
+    moves::fault_moves::move_failing_instances(&mut ctx);
     // After all stops, so that an address leaves in the log entry that stops the instance beside it.
-    address_handover::move_stranded_addresses(&mut ctx);
-    grants::grant_free_slots(&mut ctx);
-    shutdown::release_emptied_nodes(&mut ctx);
-    rebalance::move_excluded_stack(&mut ctx);
-    rebalance::drive_rebalancing(&mut ctx);
-    standby_nodes::assign_standbys(&mut ctx);
-    rollout_failure::roll_back_unplaceable(&mut ctx);
-    releases::drive_releases(&mut ctx);
-    membership::plan_membership(&mut ctx);
+    addresses::handover::move_stranded_addresses(&mut ctx);
+    placement::grants::grant_free_slots(&mut ctx);
+    nodes::shutdown::release_emptied_nodes(&mut ctx);
+    moves::rebalance::move_excluded_stack(&mut ctx);
+    moves::rebalance::drive_rebalancing(&mut ctx);
+    data::standby_nodes::assign_standbys(&mut ctx);
+    releases::rollout_failure::roll_back_unplaceable(&mut ctx);
+    releases::progress::drive_releases(&mut ctx);
+    nodes::membership::plan_membership(&mut ctx);
     waiting::explain_waiting_slots(&mut ctx);
     ctx.plan
 }

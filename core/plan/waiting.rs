@@ -9,13 +9,14 @@ use quorate_model::units::Millis;
 use quorate_state::plan_report::{OperationWait, StopPurpose, Subject, WaitCause, WaitReason};
 use quorate_state::{Claim, ServiceRecord};
 
-use super::placement::{PlacementRequest, choose_node};
-use super::{data_placement, evidence};
 use crate::context::PlanContext;
+use crate::data::data_placement;
+use crate::data::standby_failover::find_expected_standby;
 use crate::holds::{explain_held_data, explain_hold};
+use crate::nodes::evidence;
+use crate::placement::node_choice::{PlacementRequest, choose_node};
 use crate::relations::start_order::explain_step_wait;
-use crate::silent_engines::explain_engine_wait;
-use crate::standby_failover::find_expected_standby;
+use crate::releases::silent_engines::explain_engine_wait;
 
 /// Why a claim ends, in the words of its stop. Without a recorded stop, the sentence gives no reason.
 pub(super) fn find_stop_purpose(claim: &Claim) -> StopPurpose {
@@ -182,7 +183,9 @@ fn explain_instance(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceR
         }
     };
     let cause = match cause {
-        WaitCause::Starting { .. } => crate::supplies::explain_fetching(ctx, slot, claim).unwrap_or(cause),
+        WaitCause::Starting { .. } => {
+            crate::releases::supplies::explain_fetching(ctx, slot, claim).unwrap_or(cause)
+        }
         _ => cause,
     };
     // Without its executor nothing restarts, so a countdown would stand at zero for ever.
@@ -317,8 +320,8 @@ fn explain_missing_evidence(
         return;
     }
     if let Some((operation, fence)) = ctx.running_fence(&node) {
-        let detail = super::fencing::find_fence_status(ctx, fence);
-        let under_way = super::fencing::is_attempt_running(fence);
+        let detail = crate::nodes::fencing::find_fence_status(ctx, fence);
+        let under_way = crate::nodes::fencing::is_attempt_running(fence);
         report_slot_waiting(
             ctx,
             slot,

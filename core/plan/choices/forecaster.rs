@@ -13,7 +13,7 @@ use super::rehearsal::Rehearsal;
 use super::viewpoint::Viewpoint;
 use crate::Planner;
 use crate::context::{PlanContext, PlanScope};
-use crate::placement::{PlacementRequest, choose_node};
+use crate::placement::node_choice::{PlacementRequest, choose_node};
 
 /// The nodes and slots that all passes together may visit. That is over 200 passes in a cluster of 1,000 nodes.
 const MAX_WORK: usize = 400_000;

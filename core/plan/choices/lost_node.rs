@@ -18,7 +18,7 @@ use super::outcomes::{list_subjects, restart_on};
 use super::rehearsal::Rehearsal;
 use super::viewpoint::Viewpoint;
 use crate::context::was_heard_recently;
-use crate::nodes::check_attestation;
+use crate::nodes::liveness::check_attestation;
 
 /// If the node will soon be powered off anyway, an earlier fence destroys nothing more, so a small gain is enough.
 const EARLIER_FENCE_GAIN: Millis = Millis(5_000);

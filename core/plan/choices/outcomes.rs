@@ -17,7 +17,7 @@ use quorate_state::{DisplacedData, State};
 
 use super::rehearsal::{OtherDataStart, Rehearsal};
 use super::viewpoint::Viewpoint;
-use crate::forecast_times::{estimate_fence_time, estimate_start_time};
+use crate::preview::forecast_times::{estimate_fence_time, estimate_start_time};
 
 /// The slots under which outcomes are listed, sorted. All members of a service with a primary share the outcome of the
 /// role, which is listed under the member that has it or had it last.

@@ -19,17 +19,17 @@ use quorate_state::{Claim, EXPECTED_RETURN, Evidence, OperationKind, State};
 use super::viewpoint::Viewpoint;
 use crate::Planner;
 use crate::context::{measure_silence, was_heard_recently};
-use crate::evidence::find_silence_wait;
-use crate::fencing::is_likely_to_fail;
-use crate::forecast::{
+use crate::nodes::evidence::find_silence_wait;
+use crate::nodes::fencing::is_likely_to_fail;
+use crate::preview::dry_run::apply_commands;
+use crate::preview::forecast::{
     advance_time, change_growing_lags, complete_node_work, complete_preparations, doubt_first_start,
     forecast_verdicts, list_slots_with_work, settle_standby_losses,
 };
-use crate::forecast_copies::complete_copies;
-use crate::forecast_times::{
+use crate::preview::forecast_copies::complete_copies;
+use crate::preview::forecast_times::{
     estimate_attempt_time, estimate_fence_time, find_longest_fence_time, has_usable_device,
 };
-use crate::preview::apply_commands;
 use crate::primaries::forecast::{age_electing_members, list_election_waits};
 
 /// Enough passes at one moment for each priority to preempt the next lower one, and for data to be prepared.

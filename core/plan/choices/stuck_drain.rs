@@ -11,7 +11,7 @@ use quorate_state::plan_report::{ChoiceAction, Decision, Question, Subject, Wait
 use super::comparison::{NOTABLE_TIME, choose_advice};
 use super::forecaster::ChoiceForecaster;
 use super::outcomes::{find_priority, list_subjects};
-use crate::drain::needs_help;
+use crate::moves::drain::needs_help;
 
 const MAX_STOPPED_SERVICES: usize = 3;
 

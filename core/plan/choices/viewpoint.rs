@@ -8,7 +8,7 @@ use quorate_model::reach::{PartitionSide, Reachability};
 use quorate_model::units::{BootMs, Millis};
 use quorate_state::{NodeRecord, OperationKind, OperationResult, State};
 
-use crate::forecast::{as_leader, hear_alive_nodes};
+use crate::preview::forecast::{as_leader, hear_alive_nodes};
 
 /// The inputs of one node.
 #[derive(Clone, Copy)]

@@ -16,7 +16,7 @@ use quorate_model::spec::Priority;
 use quorate_model::units::Millis;
 use quorate_state::{NodeRecord, ServiceRecord, State};
 
-use crate::placement::is_constraint_met;
+use crate::placement::node_choice::is_constraint_met;
 
 /// The default patience of a failover that gives up writes.
 const BLIP: Millis = Millis(15_000);

@@ -8,8 +8,8 @@ use quorate_state::primaries::{BY_REBUILD, MemberSet, MemberStanding};
 
 use super::steps::take_step;
 use crate::context::PlanContext;
-use crate::placement::{PlacementRequest, choose_node};
-use crate::stuck_data::list_data_move_failures;
+use crate::data::stuck_data::list_data_move_failures;
+use crate::placement::node_choice::{PlacementRequest, choose_node};
 
 pub(super) fn rebuild_members(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>) {
     // To keep the data of a member would withdraw the restore.

@@ -13,8 +13,8 @@ use quorate_state::primaries::{Candidate, Handover, MemberSet, MemberStanding, R
 use super::shutdown::are_successors_ready;
 use super::{describe_failed_holder, is_behind, rebuild};
 use crate::context::PlanContext;
-use crate::place_faults::{DUE, find_link_fault};
-use crate::surplus_claims::stop_claim;
+use crate::moves::place_faults::{DUE, find_link_fault};
+use crate::placement::surplus_claims::stop_claim;
 
 pub(crate) fn drive_primaries(ctx: &mut PlanContext<'_>) {
     let state = ctx.state;
@@ -217,7 +217,7 @@ fn explain_useless_node(ctx: &PlanContext<'_>, set: &MemberSet<'_>, node: &NodeI
     }
     let holder = ctx.service_record(&set.name.address_holder().ok()?)?;
     holder.spec.origin.address_of.as_ref()?;
-    crate::addresses::explain_unfit_network(ctx, &holder.spec, node).map(|why| why.to_string())
+    crate::addresses::holders::explain_unfit_network(ctx, &holder.spec, node).map(|why| why.to_string())
 }
 
 fn choose_successor(

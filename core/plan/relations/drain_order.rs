@@ -12,8 +12,8 @@ use super::start_order::explain_unmet;
 use super::stop_order::{stop_dependants, stop_in_order};
 use super::wait_for;
 use crate::context::PlanContext;
-use crate::drain::DrainProgress;
 use crate::holds::explain_hold;
+use crate::moves::drain::DrainProgress;
 
 /// Handles an instance that the drain does not migrate. Returns false for every other instance.
 pub(crate) fn drain_without_move(

@@ -9,8 +9,8 @@ use quorate_state::plan_report::{Refusal, RelationConflict};
 use quorate_state::{NodeRecord, ServiceRecord, State, slot_range};
 
 use crate::context::PlanContext;
-use crate::placement::{NodeRater, PlacementRequest, check_capacity, choose_node};
-use crate::supply_reports::KeyedPrerequisites;
+use crate::placement::node_choice::{NodeRater, PlacementRequest, check_capacity, choose_node};
+use crate::releases::supply_reports::KeyedPrerequisites;
 
 /// What relations demand of the node of one slot.
 #[derive(Default)]

@@ -10,8 +10,8 @@ use super::start_order::explain_unmet;
 use super::wait_for;
 use crate::context::PlanContext;
 use crate::holds::explain_hold;
-use crate::placement::{PlacementRequest, choose_node};
-use crate::surplus_claims::stop_claim;
+use crate::placement::node_choice::{PlacementRequest, choose_node};
+use crate::placement::surplus_claims::stop_claim;
 
 impl PlanContext<'_> {
     /// True if this pass wants to stop the claim's instance once its dependants have stopped.

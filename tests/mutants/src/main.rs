@@ -19,7 +19,7 @@ use crate::plant::Fault;
 const SCOPE: [&str; 5] = [
     "model/{evidence,guard}.rs",
     "model/lease/*.rs",
-    "plan/{evidence,nodes,recovery}.rs",
+    "plan/nodes/{evidence,liveness,recovery}.rs",
     "reconcile/{lib,operations,slots}.rs",
     "state/apply/{claims,nodes,recovery}.rs",
 ];
