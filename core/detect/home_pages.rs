@@ -71,7 +71,9 @@ impl HomePageLog {
             let mut claims = state.claims_of(&id.slot.service);
             record.is_on_trial
                 && !record.has_served
-                && claims.any(|(slot, claim)| claim.token == id.token && state.has_newer_version(slot, claim))
+                && claims.any(|(slot, claim)| {
+                    (slot, claim.token) == (&id.slot, id.token) && state.has_newer_version(slot, claim)
+                })
         });
         self.pages.append(&mut earlier);
         due

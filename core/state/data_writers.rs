@@ -118,6 +118,25 @@ impl State {
         }
     }
 
+    /// Refuses to return one service of a project to data that have passed to another one.
+    pub(crate) fn check_lone_rollback(&self, earlier: &ServiceSpec) -> Result<(), Rejection> {
+        let name = &earlier.name;
+        let project = self.project_of(name).filter(|_| self.level >= FeatureLevel::V0_14);
+        let others = project.into_iter().flat_map(|project| self.list_project_services(project));
+        let mut staying = others.filter(|other| !other.deleting && !self.has_left_file(&other.spec));
+        match staying
+            .find_map(|other| Some((&other.spec.name, self.find_contested_data(earlier, &other.spec)?)))
+        {
+            Some((other, data)) => Err(Rejection::Refused {
+                because: format!(
+                    "the earlier version of {name} writes to {data}, which has passed to {other}"
+                ),
+                remedy: "roll the whole project back, or deploy the earlier file".into(),
+            }),
+            None => Ok(()),
+        }
+    }
+
     /// Warns if a container begins to write the data of another project, as it does when its own project was renamed.
     pub(crate) fn note_on_foreign_writer(&self, spec: &ServiceSpec) -> Option<String> {
         let project = spec.group.as_ref().filter(|_| spec.writes_shareable_data())?;

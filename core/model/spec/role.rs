@@ -43,7 +43,7 @@ impl fmt::Display for ServiceRole {
 
 #[rustfmt::skip]
 pub(super) const KEYS: &[KeyDoc] = &[
-    key("role", "server or step", "step if it has neither `restart: always` nor a health check", "role: server", "Whether the service keeps running, or does its work and ends. Others that start after a server wait until it is healthy, and after a step until it has finished").rank_last(),
+    key("role", "server or step", "`step` with neither `restart: always` nor a health check, or else `server`", "role: server", "Whether the service keeps running, or does its work and ends. Others that start after a server wait until it is healthy, and after a step until it has finished").rank_last(),
 ];
 
 /// Returns the role to record. One that the other keys imply is not recorded, so that earlier releases can read the service.

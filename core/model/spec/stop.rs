@@ -43,7 +43,7 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("stop.signal", "signal", "`SIGTERM`", "signal: SIGINT", "Signal that asks an instance to stop"),
     key("stop.grace", "time", "10s", "grace: 30s", "Time between the stop signal and SIGKILL. The cluster setting stop.max_grace is the maximum"),
     key("stop.isolated_grace", "time", "`stop.grace`; at most 2s with an address or a primary; 0s for low priority", "isolated_grace: 0s", "Grace period on a node whose lease has expired. A failover waits for it, so a shorter one is quicker"),
-    key("stop.linger", "time", "1s for several instances with a port, 2s for one behind the front, else 0s", "linger: 5s", "Time that an instance keeps serving after it is removed from the service catalogue, before it is stopped"),
+    key("stop.linger", "time", "1s for several instances with a port, up to 2s for one behind the front, else 0s", "linger: 5s", "Time that an instance keeps serving after it is removed from the service catalogue, before it is stopped"),
 ];
 
 pub(super) fn parse_stop_policy(map: &Fields<'_>, executor: Option<ExecutorKind>) -> Option<StopPolicy> {

@@ -31,7 +31,9 @@ impl SimTrials {
         }
         for question in self.pages.begin_round(state, node, slots, now) {
             let name = &question.instance.slot.service;
-            let claim = state.claims_of(name).find(|(_, claim)| claim.token == question.instance.token);
+            let claim = state.claims_of(name).find(|(slot, claim)| {
+                **slot == question.instance.slot && claim.token == question.instance.token
+            });
             let spec = claim.zip(state.services.get(name)).map(|((_, claim), it)| it.spec_of(claim.version));
             let fails = spec.and_then(|spec| ImageFlaw::of(spec)) == Some(ImageFlaw::AnswersErrors);
             self.pages.record(state, question, PageAnswer::of_status(if fails { 500 } else { 200 }), now);

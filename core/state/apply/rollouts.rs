@@ -356,6 +356,7 @@ impl EntryApplier<'_> {
         let old = self.require_live_service(name)?;
         let spec = self.state.spec_for_asked_rollback(name, to, values)?;
         self.check_spec(&spec, old.exclusive)?;
+        self.state.check_lone_rollback(&spec)?;
         self.check_deployed_relations(std::slice::from_ref(&spec))?;
         self.with_volumes_and_routes(std::slice::from_ref(&spec), |entry| {
             entry.store_rollback(&spec, old, because)

@@ -134,6 +134,7 @@ fn the_wording_of_a_plan_names_another_project_that_writes_the_same_folder() {
 fn a_rollback_returns_a_folder_to_its_earlier_writer_alone() {
     let mut world = with_release(FeatureLevel::NEWEST, &[("db:1", "/srv/rows", ""), ("web:1", "", "")]);
     carry_out(&mut world, release(&[("db:2", "", ""), ("web:2", "/srv/rows", "")]));
+    assert!(world.try_ask(Command::RollBack { service: "db".parse().unwrap(), to: None }).result.is_err());
     carry_out(&mut world, rollback(None));
     let writers = world.state.services.values().filter(|service| service.spec.writes_shareable_data());
     assert_eq!(Vec::from_iter(writers.map(|service| service.spec.name.as_str())), ["db"]);
