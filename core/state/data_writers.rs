@@ -105,7 +105,7 @@ impl State {
     }
 
     /// Refuses to start a service outside a stack whose data another one has taken. A stack has a check of its own.
-    pub fn check_not_replaced(&self, service: &ServiceRecord) -> Result<(), Rejection> {
+    pub(crate) fn check_not_replaced(&self, service: &ServiceRecord) -> Result<(), Rejection> {
         let name = &service.spec.name;
         match self.find_replacing_member(service).filter(|_| service.spec.stack_owner().is_none()) {
             Some(successor) => Err(Rejection::Refused {

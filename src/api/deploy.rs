@@ -157,9 +157,6 @@ pub(super) fn spec_to_start(state: &State, name: &ServiceName) -> Result<Arc<Ser
         let remedy = format!("give it instances: quorate scale {name} 1");
         return Err(ApiError::rejected_because(reason, remedy));
     }
-    state
-        .check_not_replaced(record)
-        .map_err(|rejection| write::rejection_error(&rejection, state.revision))?;
     Ok(record.spec.clone())
 }
 

@@ -14,7 +14,12 @@ use crate::{Act, Rejection, advise};
 impl EntryApplier<'_> {
     pub(super) fn check_against_relations(&self, command: &Command) -> Result<(), Rejection> {
         match command {
-            Command::Deploy { spec } => self.check_deployed_relations(std::slice::from_ref(spec)),
+            Command::Deploy { spec } => {
+                // That is how a stopped service is started.
+                let stored = self.state.services.get(&spec.name).filter(|service| service.spec == *spec);
+                stored.map_or(Ok(()), |service| self.state.check_not_replaced(service))?;
+                self.check_deployed_relations(std::slice::from_ref(spec))
+            }
             Command::DeployServices { specs }
             | Command::DeployWithData { specs, .. }
             | Command::DeployRelease { specs, .. } => self.check_deployed_relations(specs),

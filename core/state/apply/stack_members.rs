@@ -7,7 +7,7 @@ use quorate_model::job::RunOutcome;
 use quorate_model::level::FeatureLevel;
 
 use super::{EntryApplier, refused};
-use crate::{Rejection, ServiceRecord};
+use crate::{Rejection, Reply, ServiceRecord};
 
 impl EntryApplier<'_> {
     pub(super) fn check_membership(
@@ -60,7 +60,14 @@ impl EntryApplier<'_> {
                 let result = RunOutcome::Cancelled.with_detail("the job has left the file of its stack");
                 self.stop_runs(&name, |_, _| true, &result);
             } else {
-                self.displace_service(&name)?;
+                let is_stopped = self.displace_service(&name)? == Reply::Accepted;
+                // The way back of an unfinished release starts it again, whatever has displaced it.
+                if let Some(project) = self.state.project_of(&name).cloned()
+                    && is_stopped
+                    && self.state.level >= FeatureLevel::V0_14
+                {
+                    self.state.candidates.update(&project, |it| it.displaced.insert(name.clone()));
+                }
             }
         }
         Ok(())

@@ -90,8 +90,7 @@ fn a_service_stops_before_another_one_writes_to_its_folder_or_to_one_inside_it()
         assert_eq!(take_changes(&mut world), "-db/0 +postgres/0");
         let former = world.state.services.get(&"db".parse().unwrap()).unwrap().spec.clone();
         assert!(world.try_ask(Command::Restart { service: former.name.clone() }).result.is_err());
-        carry_out(&mut world, Command::Deploy { spec: former });
-        assert_eq!(take_changes(&mut world), "");
+        assert!(world.try_ask(Command::Deploy { spec: former }).result.is_err());
         carry_out(&mut world, rollback(None));
         assert_eq!(take_changes(&mut world), "-postgres/0 +db/0");
         let (_, current) = world.state.current_release(&"shop".parse().unwrap()).unwrap();
