@@ -155,7 +155,7 @@ class DrawnProject:
         if siblings and self.happens(0.4):
             name = self.random.choice(siblings) if self.happens(0.98) else "nobody"
             return self.random.choice([name, {"service": name}])
-        path = base / self.random.choice([".", "common", "../shared"]) / f"{self.make_name('base')}.yaml"
+        path = base / self.random.choice([".", "common", "../common"]) / f"{self.make_name('base')}.yaml"
         path = Path(os.path.normpath(path))
         services: Mapping = {}
         for name in ["first", "second"]:
