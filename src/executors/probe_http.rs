@@ -23,7 +23,7 @@ struct Page {
     path: String,
 }
 
-struct PageAnswer {
+struct ProbeReply {
     url: String,
     status: u16,
     location: Option<String>,
@@ -39,7 +39,7 @@ pub(super) async fn probe_http(
     let mut page = Page { tls: options.tls, port: address.port, path: path.to_owned() };
     let mut trail = String::new();
     for _ in 0..=MAX_REDIRECTS {
-        let PageAnswer { url, status, location } = ask_page(address, &page, options).await?;
+        let ProbeReply { url, status, location } = ask_page(address, &page, options).await?;
         let leads = location.as_ref().map(|location| format!(" to {location}")).unwrap_or_default();
         let told = format!("{trail}{url} answered {status}{leads}");
         match location.filter(|_| options.follow_redirects) {
@@ -87,7 +87,7 @@ fn follow_redirect(from: &str, location: &str, host_header: Option<&str>) -> Opt
     })
 }
 
-async fn ask_page(address: &ProbeAddress, page: &Page, options: &HttpOptions) -> Result<PageAnswer, String> {
+async fn ask_page(address: &ProbeAddress, page: &Page, options: &HttpOptions) -> Result<ProbeReply, String> {
     let address = address.with_port(page.port);
     let (stream, asked) = address.connect().await?;
     let scheme = if page.tls { "https" } else { "http" };
@@ -114,7 +114,7 @@ async fn ask_page(address: &ProbeAddress, page: &Page, options: &HttpOptions) ->
         return Err(format!("{asked} speaks TLS: write scheme: https under health.http"));
     }
     let Response { status, location, .. } = answer.map_err(|why| format!("{url}: {why}"))?;
-    Ok(PageAnswer { url, status, location })
+    Ok(ProbeReply { url, status, location })
 }
 
 struct Response {
