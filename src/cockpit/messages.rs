@@ -96,6 +96,7 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
         | DataChange::RecordVolumes { .. }
         | DataChange::AnswerRestore { .. }
         | DataChange::ReportRestore { .. }
+        | DataChange::DropEmptied { .. }
         | DataChange::KeepEmptied { .. }
         | DataChange::LeaveFolders { .. }
         | DataChange::GiveUpCopy { .. }

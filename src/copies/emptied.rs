@@ -1,21 +1,14 @@
-//! Tells from the steps of an update, before it is applied, which folders of a standby copy lose all their files.
+//! Tells before an update is applied whether a folder of a standby copy loses all its files.
 //!
 //! A database that starts on a wiped volume creates many of the same names again. But no file keeps its time then,
 //! whereas a database that merely runs leaves some files alone.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::ops::Bound;
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::ensure;
 use quorate_host::beneath::{OpenFolder, file_type};
 use quorate_host::local_copy::LOST_AND_FOUND;
-use rustix::fs::FileType;
-
-use crate::steps::{LeafEntry, TreeStep};
+use rustix::fs::{FileType, Stat};
 
 /// A program with fewer files may well write to all of them.
 const FEWEST_RECREATED_FILES: usize = 16;
@@ -24,152 +17,84 @@ const RESTING_SECONDS: u64 = 24 * 3_600;
 /// A folder is nearly emptied if it loses so many files for each one that stays.
 const LOST_PER_SPARED_FILE: usize = 20;
 const MOST_SPARED_FILES: usize = 16;
-/// Spared files are copied, never linked, and this much fits into the reserve that an update leaves on any disk.
 const MOST_SPARED_BYTES: u64 = 512 << 10;
 
-/// What an update does to the paths of the old copy.
-#[derive(Default)]
-pub struct RemovedPaths {
-    current: PathBuf,
-    removed: BTreeSet<PathBuf>,
-    /// Removed paths that have a file again, as when a program replaces its file by a rename.
-    replaced: BTreeSet<PathBuf>,
-    /// Files that are changed in place or get another name.
-    reused: BTreeSet<PathBuf>,
-    /// The new time of each file that is sent, in seconds, by a hash of its path. An update may name every file.
-    times: BTreeMap<u64, i64>,
+/// What an update does to a file of the old copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileFate {
+    /// The folder still has the file, perhaps under another name.
+    Stays,
+    /// Its path has a file with this time of modification, in seconds.
+    Rewritten(i64),
+    Gone,
 }
 
-fn list_within<'a>(paths: &'a BTreeSet<PathBuf>, top: &'a Path) -> impl Iterator<Item = &'a PathBuf> {
-    paths
-        .range::<Path, _>((Bound::Included(top), Bound::Unbounded))
-        .take_while(move |path| path.starts_with(top))
+/// What an update does to a folder at the top of the copy, or to the whole copy.
+pub struct FolderChanges<F> {
+    pub(crate) has_removals: bool,
+    pub(crate) touched_files: usize,
+    pub(crate) find_fate: F,
 }
 
-fn hash_path(path: &Path) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    path.hash(&mut hasher);
-    hasher.finish()
-}
-
-impl RemovedPaths {
-    pub fn add_step(&mut self, step: &TreeStep) {
-        match step {
-            TreeStep::Enter { name, .. } => self.current.push(OsStr::from_bytes(name)),
-            TreeStep::Leave => drop(self.current.pop()),
-            TreeStep::Remove(name) => {
-                let path = self.locate(name);
-                for gone in Vec::from_iter(list_within(&self.replaced, &path).cloned()) {
-                    self.replaced.remove(&gone);
-                }
-                self.removed.insert(path);
+impl<F: Fn(&Path, &Stat) -> FileFate> FolderChanges<F> {
+    /// Visits the files below `top` for as long as `visit` returns true. Returns true if it has visited them all.
+    fn visit_files(
+        &self,
+        old: &OpenFolder,
+        top: &Path,
+        mut visit: impl FnMut(FileFate, &Stat) -> bool,
+    ) -> anyhow::Result<bool> {
+        let mut is_wanted = true;
+        let search = old.open_below(top)?.visit_tree(|_, below, stat| {
+            if file_type(stat) != FileType::Directory && !below.starts_with(LOST_AND_FOUND) {
+                is_wanted = visit((self.find_fate)(&top.join(below), stat), stat);
             }
-            TreeStep::Create(leaf) => {
-                self.add_file(&leaf.name);
-                self.note_time(leaf);
-            }
-            TreeStep::HardLink { name, first } => {
-                self.reused.insert(OsStr::from_bytes(first).into());
-                self.add_file(name);
-            }
-            TreeStep::Change(leaf) => {
-                self.reused.insert(self.locate(&leaf.name));
-                self.note_time(leaf);
-            }
-            _ => {}
-        }
+            ensure!(is_wanted, "the search is over");
+            Ok(())
+        });
+        if is_wanted { search.map(|()| true) } else { Ok(false) }
     }
 
-    fn note_time(&mut self, leaf: &LeafEntry) {
-        let key = hash_path(&self.locate(&leaf.name));
-        self.times.extend(leaf.metadata.modified.map(|(seconds, _)| (key, seconds)));
-    }
-
-    /// For the copy of a snapshot, whose files are all new each time.
-    pub fn forget_times(&mut self) {
-        self.times.clear();
-    }
-
-    fn locate(&self, name: &[u8]) -> PathBuf {
-        self.current.join(OsStr::from_bytes(name))
-    }
-
-    fn add_file(&mut self, name: &[u8]) {
-        let path = self.locate(name);
-        if self.is_removed(&path) {
-            self.replaced.insert(path);
-        }
-    }
-
-    fn is_removed(&self, path: &Path) -> bool {
-        path.ancestors().any(|above| self.removed.contains(above))
-    }
-
-    /// True if the update only unlinks this file, so that another link to it keeps its contents.
-    pub fn is_dropped(&self, path: &Path) -> bool {
-        self.is_removed(path) && !self.reused.contains(path)
-    }
-
-    /// True if `top` loses all but a few small files, as after `rm *`, which spares the hidden ones. The search ends
-    /// as soon as more than that stays.
+    /// True if `top` loses all but a few small files, as after `rm *`, which spares the hidden ones.
     pub fn is_nearly_emptied(&self, old: &OpenFolder, top: &Path) -> anyhow::Result<bool> {
-        if list_within(&self.removed, top).next().is_none() {
+        if !self.has_removals {
             return Ok(false);
         }
         let (mut lost, mut spared, mut bytes) = (0_usize, 0_usize, 0_u64);
-        let mut is_too_much = false;
-        let search = old.open_below(top)?.visit_tree(|_, below, stat| {
-            if file_type(stat) != FileType::Directory {
-                let path = top.join(below);
-                if stat.st_nlink == 1 && self.is_dropped(&path) && !self.replaced.contains(&path) {
-                    lost += 1;
-                } else {
-                    spared += 1;
-                    bytes = bytes.saturating_add(stat.st_size.cast_unsigned());
-                }
+        let is_little_spared = self.visit_files(old, top, |fate, stat| {
+            if fate == FileFate::Gone {
+                lost += 1;
+            } else {
+                spared += 1;
+                bytes = bytes.saturating_add(stat.st_size.cast_unsigned());
             }
-            is_too_much = spared > MOST_SPARED_FILES || bytes > MOST_SPARED_BYTES;
-            ensure!(!is_too_much, "the search is over");
-            Ok(())
-        });
-        if is_too_much {
-            return Ok(false);
-        }
-        search?;
-        Ok(lost >= LOST_PER_SPARED_FILE * spared.max(1))
+            spared <= MOST_SPARED_FILES && bytes <= MOST_SPARED_BYTES
+        })?;
+        Ok(is_little_spared && lost >= LOST_PER_SPARED_FILE * spared.max(1))
     }
 
-    /// True if `top` has files in the old copy, and afterwards all of them are gone or were created again. `top` is a
-    /// folder at the top of the copy, or empty for all of it. The search ends at the first file that stays.
-    pub fn is_emptied(&self, old: &OpenFolder, top: &Path) -> anyhow::Result<bool> {
-        if list_within(&self.removed, top).next().is_none() && self.times.len() < FEWEST_RECREATED_FILES {
+    /// True if `top` has files in the old copy, and afterwards all of them are gone or were created again. The files of
+    /// a snapshot are all new each time, so their times tell nothing.
+    pub fn is_emptied(&self, old: &OpenFolder, top: &Path, is_snapshot: bool) -> anyhow::Result<bool> {
+        if !self.has_removals && self.touched_files < FEWEST_RECREATED_FILES {
             return Ok(false);
         }
         let (mut gone, mut rewritten) = (0_usize, 0_usize);
         let mut has_rested = false;
-        let mut has_survivor = false;
-        let search = old.open_below(top)?.visit_tree(|_, below, stat| {
-            if file_type(stat) != FileType::Directory && !below.starts_with(LOST_AND_FOUND) {
-                let path = top.join(below);
-                if self.is_removed(&path) && !self.replaced.contains(&path) {
-                    gone += 1;
-                } else {
-                    let rest =
-                        self.times.get(&hash_path(&path)).map_or(0, |time| time.abs_diff(stat.st_mtime));
-                    rewritten += 1;
-                    has_rested |= rest >= RESTING_SECONDS;
-                    has_survivor = rest == 0;
-                }
+        let has_no_survivor = self.visit_files(old, top, |fate, stat| match fate {
+            FileFate::Gone => {
+                gone += 1;
+                true
             }
-            ensure!(!has_survivor, "the search is over");
-            Ok(())
-        });
-        if has_survivor {
-            return Ok(false);
-        }
-        search?;
+            FileFate::Rewritten(time) if !is_snapshot && time != stat.st_mtime => {
+                rewritten += 1;
+                has_rested |= time.abs_diff(stat.st_mtime) >= RESTING_SECONDS;
+                true
+            }
+            FileFate::Rewritten(_) | FileFate::Stays => false,
+        })?;
         let is_recreated = rewritten >= FEWEST_RECREATED_FILES && (gone > 0 || has_rested);
-        Ok(is_recreated || (gone > 0 && rewritten == 0))
+        Ok(has_no_survivor && (is_recreated || (gone > 0 && rewritten == 0)))
     }
 }
 
@@ -178,7 +103,20 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::steps::{LeafKind, Metadata, encode_name};
+
+    /// Of the files with numbers as their names, the first are removed and the next ones get this time.
+    fn change_files(
+        removed: u32,
+        changed: u32,
+        time: i64,
+    ) -> FolderChanges<impl Fn(&Path, &Stat) -> FileFate> {
+        let find_fate = move |path: &Path, _: &Stat| match path.to_str().unwrap().parse::<u32>() {
+            Ok(number) if number < removed => FileFate::Gone,
+            Ok(number) if number < removed + changed => FileFate::Rewritten(time),
+            Ok(_) | Err(_) => FileFate::Stays,
+        };
+        FolderChanges { has_removals: removed > 0, touched_files: changed as usize, find_fate }
+    }
 
     #[test]
     fn a_database_that_was_created_again_counts_as_emptied_and_a_busy_or_compared_one_does_not() {
@@ -188,22 +126,15 @@ mod tests {
             file.set_modified(std::time::UNIX_EPOCH).unwrap();
         }
         let old = OpenFolder::open(root.path()).unwrap();
-        let is_emptied = |removed: u32, changed: u32, seconds: i64| {
-            let mut paths = RemovedPaths::default();
-            for number in 0..removed + changed {
-                let name = encode_name(number.to_string());
-                let metadata = Metadata { modified: Some((seconds, 0)), ..Metadata::of_mode(0o600) };
-                let leaf = LeafEntry { name: name.clone(), kind: LeafKind::File, metadata };
-                let step = if number < removed { TreeStep::Remove(name) } else { TreeStep::Change(leaf) };
-                paths.add_step(&step);
-            }
-            paths.is_emptied(&old, Path::new("")).unwrap()
+        let is_emptied = |removed: u32, changed: u32, time: i64| {
+            change_files(removed, changed, time).is_emptied(&old, Path::new(""), false).unwrap()
         };
         assert!(is_emptied(2, 18, 60));
         assert!(is_emptied(0, 20, 1_000_000));
         assert!(!is_emptied(0, 20, 60), "all files are written all the time");
         assert!(!is_emptied(2, 17, 1_000_000), "one file is left alone");
         assert!(!is_emptied(2, 18, 0), "the files are only compared");
+        assert!(!change_files(2, 18, 60).is_emptied(&old, Path::new(""), true).unwrap());
     }
 
     #[test]
@@ -214,44 +145,10 @@ mod tests {
         }
         let hidden = fs::File::create(root.path().join(".htaccess")).unwrap();
         let old = OpenFolder::open(root.path()).unwrap();
-        let is_nearly_emptied = |removed: u32| {
-            let mut paths = RemovedPaths::default();
-            for number in 0..removed {
-                paths.add_step(&TreeStep::Remove(encode_name(number.to_string())));
-            }
-            paths.is_nearly_emptied(&old, Path::new("")).unwrap()
-        };
+        let is_nearly_emptied =
+            |removed: u32| change_files(removed, 0, 0).is_nearly_emptied(&old, Path::new("")).unwrap();
         assert_eq!([100, 90, 1].map(is_nearly_emptied), [true, false, false]);
         hidden.set_len(MOST_SPARED_BYTES + 1).unwrap();
         assert!(!is_nearly_emptied(100));
-    }
-
-    #[test]
-    fn a_volume_is_emptied_only_if_none_of_its_paths_has_a_file_after_the_last_pass() {
-        let root = tempfile::tempdir().unwrap();
-        for file in ["inbox/scan", "rows/base/table", "rows/log"].map(|path| root.path().join(path)) {
-            fs::create_dir_all(file.parent().unwrap()).unwrap();
-            fs::write(file, "").unwrap();
-        }
-        let old = OpenFolder::open(root.path()).unwrap();
-        let enter =
-            |name: &str| TreeStep::Enter { name: encode_name(name), metadata: Metadata::of_mode(0o700) };
-        let remove = |name: &str| TreeStep::Remove(encode_name(name));
-        let link =
-            |name: &str| TreeStep::HardLink { name: encode_name(name), first: encode_name("rows/log") };
-        let mut paths = RemovedPaths::default();
-        let mut add_pass = |volume: &str, step: TreeStep| {
-            for step in [enter(""), enter(volume), step, TreeStep::Leave, TreeStep::Leave] {
-                paths.add_step(&step);
-            }
-            ["inbox", "rows", ""].map(|top| paths.is_emptied(&old, Path::new(top)).unwrap())
-        };
-        assert_eq!(add_pass("rows", remove("base")), [false; 3]);
-        assert_eq!(add_pass("inbox", remove("scan")), [true, false, false]);
-        assert_eq!(add_pass("inbox", link("other")), [true, false, false]);
-        assert_eq!(add_pass("inbox", link("scan")), [false; 3]);
-        assert_eq!(add_pass("rows", remove("log")), [false, true, false]);
-        assert_eq!(add_pass("inbox", remove("scan")), [true; 3]);
-        assert!(paths.is_dropped(Path::new("rows/base/table")) && !paths.is_dropped(Path::new("rows/log")));
     }
 }

@@ -72,9 +72,6 @@ fn update_copy(
     let mut pieces = pair.read_frozen(|| (), stop)?.into_iter();
     let owners = FileOwners::load(&Account::current()?);
     update.receive(&owners, || Ok(pieces.next().map_or(StandbyAnswer::Complete, StandbyAnswer::Piece)))?;
-    if let Some(old) = update.open_copy()?.filter(|_| round % 2 == 1) {
-        old.visit_tree(|_, path, stat| update.detach_shrunk_file(path, stat).map(drop))?;
-    }
     update.commit(build_record(round), || Ok(()))
 }
 

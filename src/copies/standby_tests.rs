@@ -65,7 +65,6 @@ struct StandbyPair {
     dir: tempfile::TempDir,
     writer: TwoFileWriter,
     store: StandbyStore,
-    keeps_shrunk_files: bool,
 }
 
 impl StandbyPair {
@@ -75,7 +74,7 @@ impl StandbyPair {
         fs::create_dir(&folder).unwrap();
         let store = StandbyStore::new(&DataLayout::new(dir.path()), "db/0".parse().unwrap());
         let writer = TwoFileWriter { folder, value: "", thaw_at: None, stays_still: true, is_frozen: false };
-        Self { dir, writer, store, keeps_shrunk_files: false }
+        Self { dir, writer, store }
     }
 
     /// Writes a value and copies the folder over a link that breaks after `messages` messages. Returns the bytes sent.
@@ -108,9 +107,6 @@ impl StandbyPair {
         answers.push(sent.map(|()| StandbyAnswer::Complete));
         let mut answers = answers.into_iter().take(messages);
         let bytes = update.receive(reader.owners, || answers.next().context("the link broke")?)?;
-        if let Some(old) = update.open_copy()?.filter(|_| self.keeps_shrunk_files) {
-            old.visit_tree(|_, path, stat| update.detach_shrunk_file(path, stat).map(drop))?;
-        }
         update.commit(build_record(bytes), || Ok(()))?;
         Ok(progress.sent)
     }
@@ -123,16 +119,6 @@ impl StandbyPair {
         let path = self.copy_path().unwrap();
         ["first", "second"].map(|name| fs::read_to_string(Path::new(&path).join(name)).unwrap())
     }
-}
-
-#[test]
-fn a_detached_file_keeps_its_contents_when_the_update_cuts_it_short() {
-    let mut pair = StandbyPair { keeps_shrunk_files: true, ..StandbyPair::new() };
-    pair.copy("many rows", usize::MAX).unwrap();
-    let kept = fs::File::open(Path::new(&pair.copy_path().unwrap()).join("first")).unwrap();
-    pair.copy("none", usize::MAX).unwrap();
-    assert_eq!(pair.read_copy(), ["none", "none"]);
-    assert_eq!(std::io::read_to_string(kept).unwrap(), "many rows");
 }
 
 #[test]

@@ -14,6 +14,7 @@ use quorate_model::standby::StandbyRecord;
 use rustix::fs::{Stat, fsync};
 
 use crate::crash_points::pass_crash_point;
+use crate::emptied::{FileFate, FolderChanges};
 use crate::journal::{JOURNAL, JournalIntake};
 use crate::manifest::ManifestId;
 use crate::protocol::{StandbyAnswer, StatePiece};
@@ -27,7 +28,6 @@ use crate::standby_record::{
     REFUSAL_FILE, RecordEnd, RecordedCopy, SIDES, old_manifest_name, read_seal, save_seal, seal_name,
 };
 use crate::standby_store::{StandbyStore, UpdateMemory};
-use crate::steps::TreeStep;
 use crate::writer::{PassEnd, write_draft};
 
 /// A copy with a smaller manifest is inspected before each update, and any other once in the interval.
@@ -180,15 +180,9 @@ impl StandbyUpdate<'_> {
         if self.is_first_copy { Ok(None) } else { self.open_folder().map(Some) }
     }
 
-    /// Visits the received steps that change the complete copy, without the contents of files.
-    pub fn visit_steps(&self, visit: &mut dyn FnMut(&TreeStep) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        self.journal.as_ref().map_or(Ok(()), |journal| journal.visit_steps(visit))
-    }
-
-    /// Keeps the commit from cutting this file of the copy short in place. True if another link to it now keeps its
-    /// contents. After a failure, the update can only be dropped.
-    pub fn detach_shrunk_file(&mut self, path: &Path, stat: &Stat) -> anyhow::Result<bool> {
-        self.journal.as_mut().map_or(Ok(false), |journal| journal.detach_shrunk_file(path, stat))
+    /// Says what the received update does to the files below `top`. `None` if it changes no complete copy.
+    pub fn describe_changes(&self, top: &Path) -> Option<FolderChanges<impl Fn(&Path, &Stat) -> FileFate>> {
+        self.journal.as_ref().map(|journal| journal.describe_changes(top))
     }
 
     /// Looks for damage in the complete copy if that is due, and returns it. The update then repairs it.

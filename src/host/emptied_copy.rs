@@ -1,25 +1,28 @@
 //! The folders in which a standby keeps what an update of its copy is about to remove. They lie among the folders that
 //! were put aside. One with only some volumes is a [partial copy](crate::partial_copy).
 //!
-//! Files that the update drops are linked, so they need no further room. Until the update is committed they are shared
-//! with the standby copy. If it never is, that copy still has everything, and the folder is discarded.
+//! Such a folder has copies of the files, because the update may overwrite any of them in place. Release 0.13 made hard
+//! links instead, so each of its folders is checked before it is trusted.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use quorate_model::data::DataMark;
 use quorate_model::emptied::EmptiedSizes;
 use quorate_model::ids::{SlotId, Token};
+use quorate_model::room::DiskAmount;
 use quorate_model::standby::StandbyRecord;
-use rustix::fs::{FileType, Stat, fstatvfs, syncfs};
+use rustix::fs::{FileType, fsync, syncfs};
 use serde::{Deserialize, Serialize};
 
-use crate::beneath::{OpenFolder, file_type};
+use crate::beneath::{OpenFolder, file_type, unless_gone};
 use crate::data_folder::list_aside;
 use crate::data_mark::{Mark, write_mark};
 use crate::file_modes::OWNER_ONLY;
 use crate::layout::{DataLayout, LeftData};
-use crate::local_copy::{EntryCopy, copy_chosen};
+use crate::local_copy::copy_chosen;
+use crate::lock::lock;
 use crate::partial_copy::{PARTIAL_FILE, PartialNote, read_json_note, write_json_note};
 use crate::state_disk::{choose_aside_path, choose_root_beside, sync_parent};
 
@@ -27,6 +30,14 @@ const NOTE_FILE: &str = ".quorate-emptied";
 const DATA_DIR: &str = "emptied";
 /// A folder that is being made or erased lies beside the standby copy, so what a crash leaves is erased with that.
 const DRAFT: &str = "emptied.part";
+/// The name of a saved copy that is no longer offered, because it may have files of different moments.
+pub const MIXED: &str = "possibly-mixed-files";
+/// A file may be so many seconds younger than its copy, because the copy's time is from before the freeze and from
+/// another host's clock.
+const TIME_ALLOWANCE: i64 = 60;
+
+/// Held while a folder of release 0.13 is checked.
+static TURN: Mutex<()> = Mutex::new(());
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct EmptiedNote {
@@ -36,6 +47,9 @@ pub struct EmptiedNote {
     pub sizes: EmptiedSizes,
     /// True if larger copies of the same volumes were kept before.
     pub is_routine: bool,
+    /// False until a folder of release 0.13 has been checked.
+    #[serde(default)]
+    pub is_checked: bool,
 }
 
 /// The folder of a deleted service may have a file of this name too, which the service wrote.
@@ -50,6 +64,85 @@ pub fn is_routine_copy(holder: &Path) -> bool {
     read_note(holder).is_some_and(|note| note.is_routine)
 }
 
+/// Stops offering those copies of release 0.13 that an update may have written to, or still could. The caller has applied
+/// the journal of the slot's standby copy, since the files that it removes are shared until then.
+pub fn withdraw_mixed_copies(layout: &DataLayout, slot: &SlotId) -> anyhow::Result<()> {
+    let _turn = lock(&TURN);
+    for (path, note) in list_copies(layout, slot).into_iter().filter(|(_, note)| !note.is_checked) {
+        let holder = OpenFolder::open(&path)?;
+        let Some(data) = unless_gone(holder.open_folder(DATA_DIR))? else { continue };
+        // A folder that cannot be read through is not whole either.
+        if is_unmixed(&data, &note).unwrap_or(false) {
+            write_json_note(&holder, NOTE_FILE, &EmptiedNote { is_checked: true, ..note })?;
+        } else {
+            holder.rename(DATA_DIR, &holder, MIXED)?;
+            fsync(&holder)?;
+            tracing::warn!(
+                %slot,
+                "the saved copy {} of emptied data is no longer offered, because later writes may have changed it; \
+                 its files are in {}",
+                note.generation,
+                path.join(MIXED).display()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// False if a file has a name in another folder, or if sizes or times show a write since the copy was saved.
+fn is_unmixed(data: &OpenFolder, note: &EmptiedNote) -> anyhow::Result<bool> {
+    let latest = i64::try_from(note.source.taken_at.0 / 1_000)? + TIME_ALLOWANCE;
+    let mut unseen_names = HashMap::new();
+    let mut bytes = 0_u64;
+    let mut has_later_write = false;
+    data.visit_tree(|_, _, stat| {
+        if file_type(stat) == FileType::RegularFile {
+            bytes = bytes.saturating_add(stat.st_size.cast_unsigned());
+            // A time that was in the future when the file was last touched does not come from a write.
+            has_later_write |= stat.st_mtime > latest && stat.st_mtime <= stat.st_ctime + TIME_ALLOWANCE;
+            if stat.st_nlink > 1 {
+                *unseen_names.entry(stat.st_ino).or_insert(i128::from(stat.st_nlink)) -= 1;
+            }
+        }
+        Ok(())
+    })?;
+    let saved_bytes = note.sizes.values().fold(0_u64, |sum, size| sum.saturating_add(*size));
+    Ok(!has_later_write && bytes == saved_bytes && unseen_names.values().all(|count| *count == 0))
+}
+
+/// From the oldest on. A folder that cannot be read is left out, and so is never erased as surplus.
+fn list_copies(layout: &DataLayout, slot: &SlotId) -> Vec<(PathBuf, EmptiedNote)> {
+    let own = list_aside(layout).0.into_iter().filter(|(_, left)| left.slot == *slot);
+    let mut found = Vec::from_iter(own.filter_map(|(path, _)| read_note(&path).map(|note| (path, note))));
+    found.retain(|(path, _)| !path.join(MIXED).exists());
+    found.sort_by_key(|(_, note)| note.generation);
+    found
+}
+
+/// The size of each volume that `find_volume` names in `old`, and the room that a copy of them all takes.
+pub fn measure_volumes(
+    old: &OpenFolder,
+    find_volume: impl Fn(&Path) -> Option<String>,
+) -> anyhow::Result<(EmptiedSizes, DiskAmount)> {
+    let mut sizes = EmptiedSizes::new();
+    let mut needed = DiskAmount::default();
+    let mut linked = HashSet::new();
+    old.visit_branches(|_, path, stat| {
+        let Some(volume) = find_volume(path) else { return Ok(false) };
+        let size = sizes.entry(volume).or_default();
+        let is_file = file_type(stat) == FileType::RegularFile;
+        if is_file {
+            *size = size.saturating_add(stat.st_size.cast_unsigned());
+        }
+        if !is_file || stat.st_nlink == 1 || linked.insert(stat.st_ino) {
+            let bytes = stat.st_blocks.cast_unsigned().saturating_mul(512);
+            needed = needed.plus(DiskAmount { bytes, inodes: 1 });
+        }
+        Ok(true)
+    })?;
+    Ok((sizes, needed))
+}
+
 /// The copies of one slot's emptied data.
 pub struct EmptiedCopies<'a> {
     pub layout: &'a DataLayout,
@@ -59,12 +152,9 @@ pub struct EmptiedCopies<'a> {
 }
 
 impl EmptiedCopies<'_> {
-    /// From the oldest on. A folder that cannot be read is left out, and so is never erased as surplus.
+    /// From the oldest on.
     pub fn list(&self) -> Vec<(PathBuf, EmptiedNote)> {
-        let own = list_aside(self.layout).0.into_iter().filter(|(_, left)| left.slot == *self.slot);
-        let mut found = Vec::from_iter(own.filter_map(|(path, _)| read_note(&path).map(|note| (path, note))));
-        found.sort_by_key(|(_, note)| note.generation);
-        found
+        list_copies(self.layout, self.slot)
     }
 
     /// The folder loses its name first, so a start gets either all of it or nothing.
@@ -86,37 +176,15 @@ impl EmptiedCopies<'_> {
         Ok(())
     }
 
-    /// Collects the entries of `old` for which `find_volume` names a volume, and returns their sizes.
-    pub fn write_draft(
-        &self,
-        old: &OpenFolder,
-        find_volume: impl Fn(&Path) -> Option<String>,
-        is_dropped: impl Fn(&Path) -> bool,
-    ) -> anyhow::Result<EmptiedSizes> {
-        let standby = OpenFolder::open(&self.standby)?;
-        standby.remove_all(DRAFT)?;
-        let data = standby.create_folder(DRAFT, OWNER_ONLY)?.create_folder(DATA_DIR, OWNER_ONLY)?;
-        let disk = fstatvfs(&standby)?;
-        let mut room = disk.f_bavail.saturating_mul(disk.f_frsize) / 2;
-        let mut sizes = EmptiedSizes::new();
-        let copied = copy_chosen(old, &data, |path: &Path, stat: &Stat| {
-            let Some(volume) = find_volume(path) else { return EntryCopy::Skip };
-            let is_file = file_type(stat) == FileType::RegularFile;
-            let bytes = if is_file { stat.st_size.cast_unsigned() } else { 0 };
-            let size = sizes.entry(volume).or_default();
-            *size = size.saturating_add(bytes);
-            // A file that lives on under another name may change. If its copy does not fit, the link follows those
-            // changes, which is better than a standby that stops copying.
-            if (is_file && stat.st_nlink == 1 && is_dropped(path)) || bytes > room {
-                return EntryCopy::Link;
-            }
-            room -= bytes;
-            EntryCopy::Copy
-        });
-        if copied.is_err() {
-            standby.remove_all(DRAFT)?;
-        }
-        copied.map(|()| sizes)
+    /// Copies the chosen entries of `old`. The caller has booked the room.
+    pub fn write_draft(&self, old: &OpenFolder, is_chosen: impl Fn(&Path) -> bool) -> anyhow::Result<()> {
+        let draft = OpenFolder::open(&self.standby)?.create_folder(DRAFT, OWNER_ONLY)?;
+        copy_chosen(old, &draft.create_folder(DATA_DIR, OWNER_ONLY)?, is_chosen)
+    }
+
+    /// Frees the room of a draft that was not put aside.
+    pub fn discard_draft(&self) -> anyhow::Result<()> {
+        Ok(OpenFolder::open(&self.standby)?.remove_all(DRAFT)?)
     }
 
     /// Puts the draft aside. `volumes` is empty if it has the whole state folder.
@@ -143,18 +211,80 @@ impl EmptiedCopies<'_> {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::os::unix::fs::MetadataExt;
+    use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
     use quorate_model::data::DataSource;
     use quorate_model::effect::PrepareData;
     use quorate_model::units::{BootMs, WallMs};
 
     use super::*;
+    use crate::data_folder::list_slot_folders;
     use crate::instance_folder::InstanceOwner;
     use crate::slot_folders::SlotFolders;
 
+    fn write(path: PathBuf, text: &str) {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    fn set_time(path: &Path, time: SystemTime) {
+        fs::File::open(path).unwrap().set_modified(time).unwrap();
+    }
+
+    /// The note of a standby copy that was made 1,000 seconds into 1970.
+    fn build_note(sizes: EmptiedSizes, is_checked: bool) -> EmptiedNote {
+        let generation: Token = "1.5".parse().unwrap();
+        let source = StandbyRecord {
+            generation,
+            epoch: generation.epoch,
+            boot: quorate_model::ids::BootId::default(),
+            asked_at: BootMs(1),
+            taken_at: WallMs(1_000_000),
+            bytes: 9,
+            loss: None,
+        };
+        EmptiedNote { generation: "0.7".parse().unwrap(), source, sizes, is_routine: false, is_checked }
+    }
+
     #[test]
-    fn an_emptied_volume_is_kept_by_links_and_returns_beside_the_current_other_volumes() {
+    fn a_copy_of_an_earlier_release_is_offered_only_if_nothing_has_written_to_it_or_still_could() {
+        let cases: [(fn(&Path, &Path), bool); 5] = [
+            (|_, _| (), true),
+            (|table, _| set_time(table, SystemTime::now() + Duration::from_secs(86_400)), true),
+            (|table, standby| fs::hard_link(table, standby.join("table")).unwrap(), false),
+            (|table, _| fs::write(table, "new").unwrap(), false),
+            (
+                |table, _| {
+                    fs::write(table, "longer").unwrap();
+                    set_time(table, UNIX_EPOCH);
+                },
+                false,
+            ),
+        ];
+        for (number, (change, is_offered)) in cases.into_iter().enumerate() {
+            let root = tempfile::tempdir().unwrap();
+            let layout = DataLayout::new(root.path().canonicalize().unwrap());
+            let slot: SlotId = "db/0".parse().unwrap();
+            let copies =
+                EmptiedCopies { layout: &layout, slot: &slot, standby: layout.standby_root().join("db.0") };
+            let old = copies.standby.join("a");
+            write(old.join("table"), "old");
+            set_time(&old.join("table"), UNIX_EPOCH + Duration::from_secs(1_001));
+            fs::hard_link(old.join("table"), old.join("second-name")).unwrap();
+            let folder = OpenFolder::open(&old).unwrap();
+            let (sizes, _) = measure_volumes(&folder, |_| Some(String::new())).unwrap();
+            copies.write_draft(&folder, |_| true).unwrap();
+            copies.publish(&build_note(sizes, false), &BTreeSet::new()).unwrap();
+            let holder = copies.list().remove(0).0;
+            change(&holder.join(DATA_DIR).join("table"), &copies.standby);
+            withdraw_mixed_copies(&layout, &slot).unwrap();
+            assert_eq!(list_slot_folders(&layout, &slot, "data").len(), usize::from(is_offered), "{number}");
+            assert_eq!(holder.join(MIXED).join("table").exists(), !is_offered, "{number}");
+        }
+    }
+
+    #[test]
+    fn an_emptied_volume_keeps_its_bytes_and_returns_beside_the_current_other_volumes() {
         let root = tempfile::tempdir().unwrap();
         let layout = DataLayout::new(root.path().canonicalize().unwrap());
         let slot: SlotId = "db/0".parse().unwrap();
@@ -171,38 +301,28 @@ mod tests {
         let copies =
             EmptiedCopies { layout: &layout, slot: &slot, standby: layout.standby_root().join("db.0") };
         let old = copies.standby.join("a");
-        let write = |path: PathBuf, text: &str| {
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        };
         let files = ["rows/table", "rows/moved", "files/photo"];
         for file in files {
             write(old.join(file), "old");
         }
         write(place.join("files/photo"), "new");
-        let source = StandbyRecord {
-            generation: first,
-            epoch: first.epoch,
-            boot: quorate_model::ids::BootId::default(),
-            asked_at: BootMs(1),
-            taken_at: WallMs(1),
-            bytes: 9,
-            loss: None,
-        };
+        let source = build_note(EmptiedSizes::new(), true).source;
         let keep = || {
             let find_volume = |path: &Path| path.starts_with("rows").then(|| "rows".to_owned());
             let folder = OpenFolder::open(&old).unwrap();
-            let sizes = copies.write_draft(&folder, find_volume, |path| path.ends_with("table")).unwrap();
-            assert_eq!(sizes["rows"], 6);
-            let note = EmptiedNote { generation: kept, source: source.clone(), sizes, is_routine: false };
-            copies.publish(&note, &["rows".to_owned()].into()).unwrap();
+            let (sizes, needed) = measure_volumes(&folder, find_volume).unwrap();
+            assert_eq!((sizes["rows"], needed.inodes), (6, 3));
+            copies.write_draft(&folder, |path| find_volume(path).is_some()).unwrap();
+            copies.publish(&build_note(sizes, true), &["rows".to_owned()].into()).unwrap();
         };
         keep();
         copies.discard_unused(&source).unwrap();
         assert!(copies.list().is_empty());
         keep();
         copies.discard_unused(&StandbyRecord { asked_at: BootMs(2), ..source.clone() }).unwrap();
-        assert_eq!(files.map(|file| old.join(file).metadata().unwrap().nlink()), [2, 1, 1]);
+        for file in files {
+            write(old.join(file), "written in place");
+        }
 
         let back = order(next, DataSource::Generation(kept));
         assert!(folders.prepare(&back, None).is_err(), "it is not taken for the whole folder");

@@ -125,7 +125,7 @@ fn write_draft(source: &OpenFolder, parent: &OpenFolder) -> anyhow::Result<OpenF
     parent.remove_all(DRAFT)?;
     check_room(source, parent)?;
     let draft = create_draft(parent)?;
-    if let Err(error) = copy_tree(source, &draft, |_, _| EntryCopy::Copy) {
+    if let Err(error) = copy_tree(source, &draft, |_| true) {
         let _else_the_next_attempt_removes_it = parent.remove_all(DRAFT);
         return Err(error);
     }
@@ -171,36 +171,27 @@ pub(crate) fn measure_free_bytes(folder: &OpenFolder) -> io::Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(SPARE_BYTES.min(total / 20)))
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum EntryCopy {
-    Skip,
-    Copy,
-    /// The copy gets another name of the same file.
-    Link,
-}
-
 /// Fills an empty folder of the node with the chosen entries. It neither checks the room nor syncs.
 pub(crate) fn copy_chosen(
     source: &OpenFolder,
     draft: &OpenFolder,
-    choose: impl FnMut(&Path, &Stat) -> EntryCopy,
+    is_chosen: impl Fn(&Path) -> bool,
 ) -> anyhow::Result<()> {
-    copy_tree(source, draft, choose)?;
+    copy_tree(source, draft, is_chosen)?;
     Ok(copy_attributes(source, &source.stat()?, draft)?)
 }
 
 fn copy_tree(
     source: &OpenFolder,
     draft: &OpenFolder,
-    mut choose: impl FnMut(&Path, &Stat) -> EntryCopy,
+    is_chosen: impl Fn(&Path) -> bool,
 ) -> anyhow::Result<()> {
     let mut folders: Vec<(PathBuf, Stat)> = Vec::new();
     let mut linked: BTreeMap<u64, PathBuf> = BTreeMap::new();
     // The entries of one folder mostly follow one another, so their target is opened once.
     let mut current = (PathBuf::new(), draft.open_below(Path::new(""))?);
     source.visit_branches(|from, path, stat| {
-        let choice = choose(path, stat);
-        if choice == EntryCopy::Skip {
+        if !is_chosen(path) {
             return Ok(false);
         }
         let (parent, name) = path.parent().zip(path.file_name()).context("an entry has no name")?;
@@ -213,8 +204,6 @@ fn copy_tree(
             to.create_folder(name, OWNER_ONLY).map(drop)
         } else if let Some(first) = linked.get(&stat.st_ino) {
             link_again(draft, first, to, name)
-        } else if choice == EntryCopy::Link {
-            linkat(from, name, to, name, AtFlags::empty()).or_else(|_| copy_leaf(from, stat, to, name))
         } else {
             if stat.st_nlink > 1 {
                 linked.insert(stat.st_ino, path.to_owned());

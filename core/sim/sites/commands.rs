@@ -148,6 +148,7 @@ impl OperatorCommand {
             | DataChange::AdoptImageVolumes(_)
             | DataChange::AnswerRestore { .. }
             | DataChange::ReportRestore { .. }
+            | DataChange::DropEmptied { .. }
             | DataChange::KeepEmptied { .. }
             | DataChange::LeaveFolders { .. }
             | DataChange::GiveUpCopy { .. }

@@ -192,6 +192,7 @@ impl EntryApplier<'_> {
             DataChange::RecordCopyNumber { generation, expected, found } => {
                 self.record_copy_number(slot, *generation, *expected, *found)
             }
+            DataChange::DropEmptied { node, volumes, why } => self.drop_emptied(slot, node, volumes, why),
             DataChange::KeepEmptied { copy, others, is_routine } => {
                 self.keep_emptied(slot, copy, others, *is_routine)
             }

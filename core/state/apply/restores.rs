@@ -18,6 +18,13 @@ use crate::{
 /// A node also refuses an incomplete copy that is no longer recorded, but only after the instance has stopped.
 const MAX_REDUCED_COPIES: usize = 64;
 
+fn describe_emptied(volumes: &BTreeSet<String>) -> String {
+    if volumes.is_empty() {
+        return "its state folder".to_owned();
+    }
+    Vec::from_iter(volumes.iter().map(|name| format!("the volume {name}"))).join(" and ")
+}
+
 impl EntryApplier<'_> {
     pub(super) fn begin_restore(&mut self, slot: &SlotId) {
         if self.state.level >= FeatureLevel::V0_13 {
@@ -152,15 +159,13 @@ impl EntryApplier<'_> {
                 old.node != *node || !is_emptied_copy(old.generation) || others.contains(&old.generation)
             });
         });
-        let place = if volumes.is_empty() {
-            "its state folder".to_owned()
-        } else {
+        if !volumes.is_empty() {
             if !self.state.restores.contains_key(slot) {
                 self.begin_restore(slot);
             }
             self.record_reduced_copy(slot, copy.clone());
-            Vec::from_iter(volumes.iter().map(|name| format!("the volume {name}"))).join(" and ")
-        };
+        }
+        let place = describe_emptied(volumes);
         if !is_routine {
             let text = format!(
                 "{slot} has none of its earlier files in {place}; their last copy is put aside as \
@@ -168,6 +173,23 @@ impl EntryApplier<'_> {
             );
             self.emit_data_note(slot, Severity::Warning, text);
         }
+        Ok(Reply::Accepted)
+    }
+
+    pub(super) fn drop_emptied(
+        &mut self,
+        slot: &SlotId,
+        node: &NodeId,
+        volumes: &BTreeSet<String>,
+        why: &str,
+    ) -> CommandResult {
+        self.require_data(slot)?;
+        let text = format!(
+            "{slot} has none of its earlier files in {}, and the standby {node} could not save a copy of the emptied \
+             data ({why}). To get them back, see `quorate backups {slot}`",
+            describe_emptied(volumes)
+        );
+        self.emit_data_note(slot, Severity::Warning, text);
         Ok(Reply::Accepted)
     }
 

@@ -75,6 +75,8 @@ pub enum DataChange {
     KeepEmptied { copy: crate::ReducedCopy, others: Vec<Token>, is_routine: bool },
     /// This backup lacks these own folders, so its restore leaves them as they are.
     LeaveFolders { backup: BackupId, paths: Vec<String> },
+    /// This standby cannot save its last copy of emptied volumes, or of the whole folder if none is named.
+    DropEmptied { node: NodeId, volumes: std::collections::BTreeSet<String>, why: String },
 }
 
 /// The data that a client has put into the state folders of one node before a deploy.
@@ -99,6 +101,7 @@ impl DataChange {
             Self::RestoreErasing { .. } | Self::ReportRestore { .. } | Self::GiveUpCopy { .. } => {
                 FeatureLevel::V0_13
             }
+            Self::DropEmptied { .. } => FeatureLevel::V0_14,
             Self::KeepEmptied { .. } => FeatureLevel::V0_13,
             Self::LeaveFolders { .. } => FeatureLevel::V0_14,
             Self::CountCopy { .. } | Self::RecordCopyNumber { .. } | Self::RenewCopy { .. } => {
@@ -137,6 +140,7 @@ impl DataChange {
             | Self::Confirm { .. }
             | Self::RecordBackups { .. }
             | Self::ReportRestore { .. }
+            | Self::DropEmptied { .. }
             | Self::KeepEmptied { .. }
             | Self::LeaveFolders { .. }
             | Self::GiveUpCopy { .. }

@@ -19,6 +19,7 @@ use super::segments::{LeafEdit, SegmentWriter};
 use super::{JOURNAL, JournalPlan, LEAVES, PLAN_FILE, PathOutcome, as_path};
 use crate::checked_file::write_checked;
 use crate::draft::{StateDraft, StepTarget, parse_name, type_of_leaf};
+use crate::emptied::{FileFate, FolderChanges};
 use crate::protocol::StatePiece;
 use crate::room::RoomGuard;
 use crate::seal::{Seal, toggle_branches};
@@ -42,6 +43,10 @@ struct NumberedLeaf {
     /// The inode, if it had several names before the journal gave it one.
     linked_inode: Option<u64>,
     is_changed: bool,
+    /// The time of modification that the update gives it, in seconds.
+    modified: Option<i64>,
+    /// False once a step has replaced all its contents.
+    has_old_bytes: bool,
 }
 
 /// A journal that is being received.
@@ -57,6 +62,8 @@ pub(crate) struct JournalIntake {
     steps: BufWriter<File>,
     room: RoomGuard,
     longest_name: u64,
+    /// The entries at the top of the copy in which a step has removed something.
+    pruned_tops: HashSet<PathBuf>,
     /// True after a step that contradicts the copy, whose manifest is therefore wrong.
     pub(crate) has_misfit: bool,
 }
@@ -77,6 +84,7 @@ impl JournalIntake {
             steps: BufWriter::new(folder.create_file(STEPS_FILE)?),
             room: RoomGuard::new(&folder, true)?,
             longest_name: fstatvfs(&folder)?.f_namemax,
+            pruned_tops: HashSet::new(),
             has_misfit: false,
             folder,
         })
@@ -115,10 +123,7 @@ impl JournalIntake {
         Ok(end)
     }
 
-    pub(crate) fn visit_steps(
-        &self,
-        visit: &mut dyn FnMut(&TreeStep) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+    fn visit_steps(&self, visit: &mut dyn FnMut(&TreeStep) -> anyhow::Result<()>) -> anyhow::Result<()> {
         let mut file = BufReader::new(self.folder.open_file(STEPS_FILE)?);
         while !file.fill_buf()?.is_empty() {
             let mut length = [0; 4];
@@ -130,33 +135,28 @@ impl JournalIntake {
         Ok(())
     }
 
-    /// If the update shrinks this file of the copy, makes it change a copy of the file's beginning instead, and returns
-    /// true. The old file is then only unlinked.
-    pub(crate) fn detach_shrunk_file(&mut self, path: &Path, stat: &Stat) -> anyhow::Result<bool> {
-        let Some(&number) = self.leaves_by_inode.get(&stat.st_ino) else { return Ok(false) };
-        let leaf = &self.leaves[number];
-        let length = leaf.length.unwrap_or(u64::MAX);
-        let disk = fstatvfs(&self.folder)?;
-        let room = disk.f_bavail.saturating_mul(disk.f_frsize) / 2;
-        let is_plain = leaf.kind == FileType::RegularFile && leaf.is_changed && leaf.linked_inode.is_none();
-        // The old name has to go or to get the new file, which it can only in a folder that the update enters.
-        let is_reached = self.lies_in_replaced_branch(path)
-            || path.ancestors().take(2).all(|it| self.paths.contains_key(it));
-        if !is_plain || !is_reached || length >= stat.st_size.cast_unsigned().min(room) {
-            return Ok(false);
-        }
-        let name = number.to_string();
-        let old = self.leaf_folder.open_file(&name)?;
-        self.leaf_folder.remove_all(&name)?;
-        let mut new = self.leaf_folder.create_file(&name)?;
-        io::copy(&mut old.take(length), &mut new)?;
-        new.sync_all()?;
-        fsync(&self.leaf_folder)?;
-        self.leaves_by_inode.remove(&stat.st_ino);
-        if let Some(outcome @ PathOutcome::KeptName(_)) = self.paths.get_mut(path) {
-            *outcome = PathOutcome::NewName(number);
-        }
-        Ok(true)
+    /// Says what the update does to the files below `top`, which is a folder at the top of the copy or all of it.
+    pub(crate) fn describe_changes(&self, top: &Path) -> FolderChanges<impl Fn(&Path, &Stat) -> FileFate> {
+        let within = self.paths.range(top.to_owned()..).take_while(|(path, _)| path.starts_with(top));
+        let named: HashSet<usize> = within.filter_map(|(_, outcome)| outcome.to_leaf()).collect();
+        let touched_files = named.len();
+        let has_removals = self.pruned_tops.iter().any(|pruned| pruned.starts_with(top));
+        let find_fate = move |path: &Path, stat: &Stat| {
+            let own = self.leaves_by_inode.get(&stat.st_ino).filter(|leaf| named.contains(*leaf));
+            let own = own.map(|leaf| &self.leaves[*leaf]);
+            let outcome = self.paths.get(path);
+            let is_untouched = outcome.is_none() && !self.lies_in_replaced_branch(path);
+            if is_untouched || own.is_some_and(|own| own.modified.is_none_or(|time| time == stat.st_mtime)) {
+                return FileFate::Stays;
+            }
+            match outcome.and_then(PathOutcome::to_leaf) {
+                Some(leaf) => self.leaves[leaf].modified.map_or(FileFate::Stays, FileFate::Rewritten),
+                // Without any of its bytes, it is probably a new file that has got the number of a removed one.
+                None if own.is_some_and(|own| own.has_old_bytes) => FileFate::Stays,
+                None => FileFate::Gone,
+            }
+        };
+        FolderChanges { has_removals, touched_files, find_fate }
     }
 
     /// Returns once the journal is on the disk, with room to apply it. `seal` is that of the copy before the update.
@@ -167,12 +167,7 @@ impl JournalIntake {
             !matches!(outcome, PathOutcome::KeptFolder(_)) && !self.lies_in_replaced_branch(path)
         });
         let mut resealed: Vec<Bytes> = touched.map(|(path, _)| encode_name(path)).collect();
-        let mut named_leaves = HashSet::new();
-        for outcome in self.paths.values() {
-            if let PathOutcome::KeptName(leaf) | PathOutcome::NewName(leaf) = outcome {
-                named_leaves.insert(*leaf);
-            }
-        }
+        let mut named_leaves: HashSet<usize> = self.paths.values().filter_map(PathOutcome::to_leaf).collect();
         for (path, leaf) in self.list_other_names()? {
             resealed.push(path);
             named_leaves.insert(leaf);
@@ -287,6 +282,8 @@ impl JournalIntake {
             length: Some(stat.st_size.cast_unsigned()),
             linked_inode: (stat.st_nlink > 1).then_some(stat.st_ino),
             is_changed: false,
+            modified: None,
+            has_old_bytes: true,
         });
         Ok(leaf)
     }
@@ -305,6 +302,7 @@ impl JournalIntake {
             self.paths.remove(inner);
         }
         self.paths.insert(path.to_owned(), PathOutcome::Gone);
+        self.pruned_tops.extend(path.iter().next().map(PathBuf::from));
     }
 }
 
@@ -320,6 +318,7 @@ struct EditedLeaf {
     leaf: usize,
     at: u64,
     earlier_length: u64,
+    has_kept_bytes: bool,
     metadata: Metadata,
 }
 
@@ -418,6 +417,8 @@ impl JournalPass<'_> {
                     length: None,
                     linked_inode: None,
                     is_changed: false,
+                    modified: entry.metadata.modified.map(|(seconds, _)| seconds),
+                    has_old_bytes: false,
                 });
                 self.journal.add_path(path, PathOutcome::NewName(leaf))?;
                 self.new_leaves
@@ -449,6 +450,7 @@ impl JournalPass<'_> {
         let leaf = self.journal.number_leaf(path)?;
         let has_kind = self.journal.leaves[leaf].kind == type_of_leaf(&entry.kind);
         self.journal.require_fit(has_kind)?;
+        self.journal.leaves[leaf].modified = entry.metadata.modified.map(|(seconds, _)| seconds);
         let Some(earlier_length) = self.journal.leaves[leaf].length else {
             return self
                 .new_leaves
@@ -460,7 +462,7 @@ impl JournalPass<'_> {
         if kind != LeafKind::File {
             return self.journal.add_edit(leaf, LeafEdit::FinishOther { kind, metadata });
         }
-        self.edited = Some(EditedLeaf { leaf, at: 0, earlier_length, metadata });
+        self.edited = Some(EditedLeaf { leaf, at: 0, earlier_length, has_kept_bytes: false, metadata });
         Ok(())
     }
 
@@ -473,15 +475,17 @@ impl JournalPass<'_> {
         } else if matches!(step, TreeStep::Hole(_)) {
             self.journal.add_edit(file.leaf, LeafEdit::Erase { start, end: file.at })
         } else {
+            file.has_kept_bytes |= count > 0;
             self.journal.require_fit(file.at <= file.earlier_length)
         }
     }
 
     fn close_file(&mut self) -> anyhow::Result<()> {
-        let Some(EditedLeaf { leaf, at, metadata, .. }) = self.edited.take() else {
+        let Some(EditedLeaf { leaf, at, has_kept_bytes, metadata, .. }) = self.edited.take() else {
             return self.new_leaves.close_file();
         };
         self.journal.leaves[leaf].length = Some(at);
+        self.journal.leaves[leaf].has_old_bytes &= has_kept_bytes;
         self.journal.add_edit(leaf, LeafEdit::FinishFile { length: at, metadata })
     }
 

@@ -47,12 +47,21 @@ enum PathOutcome {
     NewName(usize),
 }
 
+impl PathOutcome {
+    fn to_leaf(&self) -> Option<usize> {
+        match self {
+            Self::KeptName(leaf) | Self::NewName(leaf) => Some(*leaf),
+            Self::Gone | Self::KeptFolder(_) | Self::NewFolder(_) => None,
+        }
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct JournalPlan {
     /// The journal may be applied after a restart, before the node knows the service.
     owners: FileOwners,
     segment_count: usize,
-    /// The leaves that have a name in the end. The others are not edited, because they may have been put aside.
+    /// The leaves that have a name in the end. The others are not edited, because another folder may have links to them.
     named_leaves: HashSet<usize>,
     /// Each folder is followed by the paths in it.
     paths: Vec<(Bytes, PathOutcome)>,

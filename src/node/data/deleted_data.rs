@@ -24,7 +24,7 @@ use quorate_executors::Instances;
 use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::{FoundFolder, inspect};
-use quorate_host::emptied_copy::is_routine_copy;
+use quorate_host::emptied_copy::{MIXED, is_routine_copy};
 use quorate_host::layout::{DELETED, DataLayout, LeftData};
 use quorate_host::lent_files::REMAINDER;
 use quorate_host::lock::lock;
@@ -395,9 +395,9 @@ impl KeptRecord {
             let at = shown.get(&name).filter(|at| at.0.abs_diff(exact.0) < SHOWN_ERROR_MS);
             let erased_at = at.copied().unwrap_or(exact);
             let holder = self.root.join(&name);
-            let remainder = holder.join(REMAINDER);
-            let shown_folder = if remainder.exists() { remainder } else { holder };
-            let path = shown_folder.display().to_string();
+            let incomplete = [REMAINDER, MIXED].map(|name| holder.join(name));
+            let path =
+                incomplete.iter().find(|folder| folder.exists()).unwrap_or(&holder).display().to_string();
             self.erased_at.insert(name, erased_at);
             folders.push(KeptFolder { slot: left.slot, token: left.token, path, erased_at });
         }

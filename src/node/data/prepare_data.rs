@@ -13,7 +13,7 @@ use quorate_copies::standby_store::HeldCopy;
 use quorate_guard::take_up;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::{check_data_reachable, explain_missing_data, inspect, list_slot_folders};
-use quorate_host::emptied_copy::EmptiedCopies;
+use quorate_host::emptied_copy::{EmptiedCopies, withdraw_mixed_copies};
 use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
 use quorate_host::lent_files::has_lent_files;
 use quorate_host::partial_copy::require_whole_copy;
@@ -23,6 +23,7 @@ use quorate_host::state_disk;
 use quorate_host::volume_swap::has_open_swap;
 use quorate_model::data::{DataFolder, DataSource, UNMARKED, find_generation};
 use quorate_model::effect::{PrepareData, StopInstance};
+use quorate_model::emptied::is_emptied_copy;
 use quorate_model::ids::{OperationId, SlotId, Token};
 use quorate_model::units::Millis;
 use quorate_state::{DataHome, OperationKind, State};
@@ -166,6 +167,9 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData, backup: Option<&Pa
         }
         EmptiedCopies { layout, slot, standby: copy.to_found_folder().holder }
             .discard_unused(&copy.record)?;
+    }
+    if matches!(order.source, DataSource::Generation(wanted) if is_emptied_copy(wanted)) {
+        withdraw_mixed_copies(layout, slot)?;
     }
     let needs_own_data = copy.is_none()
         && backup.is_none()

@@ -11,6 +11,8 @@ use quorate_copies::protocol::StandbyAnswer;
 use quorate_copies::room::{find_announced_size, is_fault_of_own_disk};
 use quorate_copies::standby_store::{StandbyStore, list_stored_slots};
 use quorate_copies::standby_update::StandbyUpdate;
+use quorate_host::data_folder::list_aside;
+use quorate_host::emptied_copy::withdraw_mixed_copies;
 use quorate_host::file_owners::FileOwners;
 use quorate_host::lent_files::has_lent_files;
 use quorate_host::lock::lock;
@@ -73,12 +75,19 @@ pub(crate) async fn tend_copies(context: Arc<NodeContext>) {
     }
 }
 
-/// Applies the journals that an earlier process has left, so that a failover does not have to.
+/// Applies the journals that an earlier process has left, so that a failover does not have to. Then checks the saved copies
+/// of emptied data.
 fn finish_interrupted_updates(context: &NodeContext) {
     for slot in list_stored_slots(&context.local_work.layout) {
         let standby = context.local_work.standby_slot(&slot);
         if let Err(error) = standby.store.read_copy().map(drop) {
             tracing::warn!(%slot, "the standby copy cannot be used: {error}");
+        }
+    }
+    let layout = &context.local_work.layout;
+    for slot in BTreeSet::from_iter(list_aside(layout).0.into_iter().map(|(_, left)| left.slot)) {
+        if let Err(error) = withdraw_mixed_copies(layout, &slot) {
+            tracing::warn!(%slot, "cannot check the saved copies of emptied data: {error:#}");
         }
     }
 }
@@ -288,7 +297,7 @@ fn fetch_copy(
     if doubt.is_some_and(|doubt| doubt.is_ahead) {
         put_copy_aside(context, store)?;
     }
-    keep_emptied(context, slot, store, &mut update)?;
+    keep_emptied(context, slot, store, &update)?;
     // The copy has every write from before its freeze, so its age counts from there.
     let asked_at = asked.asked_at + frozen_after;
     let taken_at = asked.taken_at + frozen_after;

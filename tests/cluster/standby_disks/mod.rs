@@ -1,6 +1,7 @@
 //! Standby copies between two nodes that have equal loop disks: what they cost, how much room they need, and what a kill
 //! leaves of them. The tests know nothing of how a standby stores its copy.
 
+mod emptied;
 mod full;
 mod kills;
 mod many_files;
