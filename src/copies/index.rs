@@ -144,7 +144,10 @@ pub(crate) struct CopyIndex {
     by_inode: BTreeMap<u64, HashMap<[u8; 8], u32>>,
     /// What has changed since the last manifest, if that is recorded. Records then change only through the methods here.
     pub(crate) changes: Option<Vec<IndexChange>>,
+    /// True if the stamps are from another boot, and so perhaps from another host with the same inode numbers.
+    pub(crate) is_of_other_boot: bool,
     entry_count: u64,
+    spare_names: u64,
 }
 
 impl Default for CopyIndex {
@@ -154,7 +157,9 @@ impl Default for CopyIndex {
             leaves: Vec::new(),
             by_inode: BTreeMap::new(),
             changes: None,
+            is_of_other_boot: false,
             entry_count: 0,
+            spare_names: 0,
         }
     }
 }
@@ -178,6 +183,21 @@ impl CopyIndex {
     pub(crate) fn check_place(&self, folder: FolderId, name: &OsStr) -> Option<Name> {
         let record = self.folders.get(folder).filter(|record| folder == ROOT || record.place.is_some())?;
         if record.entries.contains_key(name) { None } else { Some(name.into()) }
+    }
+
+    /// A free name in this folder. It does no harm if the source has that name too, because a walk then looks at it.
+    pub(crate) fn choose_spare_name(&mut self, folder: FolderId) -> Name {
+        loop {
+            self.spare_names += 1;
+            let name = format!(".quorate-moved-{}", self.spare_names);
+            if self.find_entry(folder, OsStr::new(&name)).is_none() {
+                return OsStr::new(&name).into();
+            }
+        }
+    }
+
+    pub(crate) fn has_stamps(&self) -> bool {
+        self.by_inode.values().any(|inodes| !inodes.is_empty())
     }
 
     pub(crate) fn has_leaf(&self, id: LeafId) -> bool {

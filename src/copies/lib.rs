@@ -34,11 +34,14 @@ mod manifest_id;
 mod manifest_patch;
 pub mod measurements;
 mod metadata;
+#[cfg(test)]
+mod move_tests;
 mod old_receiver;
 #[cfg(test)]
 mod old_release_tests;
 mod old_sender;
 mod open_files;
+mod open_leaf;
 pub mod overrun;
 pub mod owners;
 mod pace;

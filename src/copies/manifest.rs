@@ -225,6 +225,7 @@ pub(crate) fn consume_manifest(
             (read_tree_rows(unread, rows, keeps_proofs)?, keeps_proofs)
         }
     };
+    index.is_of_other_boot = !keeps_proofs;
     for patch in newest_first.into_iter().rev() {
         apply_patch(&mut index, &patch, id.0, keeps_proofs)?;
         id = id.after(&patch);

@@ -1,4 +1,4 @@
-//! Chooses the entries that a walk has to look at when the folders were watched since the last one.
+//! Chooses the entries that a walk has to look at when the folders were watched since the last one, or in its second round.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -83,10 +83,18 @@ impl WalkScope {
     fn add_leaf(&mut self, index: &CopyIndex, leaf: LeafId) {
         if self.leaves.insert(leaf) {
             for (folder, name) in index.leaves[leaf].names.iter() {
-                self.add_way_to(index, *folder);
-                self.names.entry(*folder).or_default().insert(name.clone());
+                self.add_name(index, *folder, name.clone());
             }
         }
+    }
+
+    pub(crate) fn add_name(&mut self, index: &CopyIndex, folder: FolderId, name: Name) {
+        self.add_way_to(index, folder);
+        self.names.entry(folder).or_default().insert(name);
+    }
+
+    pub(crate) fn has_names(&self, folder: FolderId) -> bool {
+        self.names.contains_key(&folder)
     }
 
     fn add_way_to(&mut self, index: &CopyIndex, mut folder: FolderId) {

@@ -4,6 +4,7 @@
 //! dirty. A write to a mapped page that is dirty already changes no time, so a file is synced before it is read.
 
 use std::collections::HashMap;
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
@@ -11,7 +12,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use rustix::fs::{Stat, fstatfs, syncfs};
+use rustix::fs::{AtFlags, Stat, StatxFlags, fstatfs, statx, syncfs};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +60,13 @@ pub(crate) fn has_reliable_times(entry: impl AsFd, tuning: &Tuning) -> io::Resul
 pub(crate) fn has_unique_inodes(file: &File) -> io::Result<bool> {
     let magic = fstatfs(file)?.f_type as u32;
     Ok(RELIABLE_FILE_SYSTEMS.contains(&magic) || [TMPFS, ZFS, OVERLAYFS].contains(&magic))
+}
+
+/// When an entry was created, if its file system records that.
+pub(crate) fn read_birth_time(folder: impl AsFd, name: &OsStr) -> Option<FileTime> {
+    let found = statx(folder, name, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BTIME).ok()?;
+    let is_known = found.stx_mask & StatxFlags::BTIME.bits() != 0 && found.stx_btime.tv_sec != 0;
+    is_known.then_some((found.stx_btime.tv_sec, found.stx_btime.tv_nsec))
 }
 
 /// A device and an inode on it.

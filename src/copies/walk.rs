@@ -3,6 +3,9 @@
 //! The service may change the folder during a walk. The copy then shows no single moment, but the index still describes
 //! it, and a later walk during which nothing is written makes it equal. An entry counts as removed only if the kernel
 //! says that its name is gone. Any other error ends the walk and names the entry.
+//!
+//! A moved file is linked to a name that the copy still has for it. A walk therefore has two rounds. The first only adds
+//! names, and the second returns to those that have to be removed or given to another file.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -12,23 +15,23 @@ use std::io;
 use std::os::fd::AsFd;
 
 use anyhow::ensure;
-use bytes::Bytes;
 use quorate_host::beneath::{OpenFolder, file_type, show_path, unless_gone};
 use quorate_host::folder_cursor::FolderCursor;
 use quorate_host::lock::lock;
-use rustix::fs::{FileType, Stat, fstat, readlinkat};
-use rustix::io::Errno;
+use rustix::fs::{FileType, Stat};
 
 use crate::attributes::EntryHandle;
 use crate::blocks::{BlockReader, BlockUse};
 use crate::index::{CopyIndex, FolderId, IndexEntry, LeafId, Name, ROOT};
 use crate::old_sender::NeedsUpgrade;
+use crate::open_leaf::OpenLeaf;
 use crate::owners::IdEncoder;
 use crate::progress::CopyProgress;
+use crate::protocol::CopyFormat;
 use crate::reader::{MAX_ENTRIES, StateReader};
 use crate::scope::WalkScope;
 use crate::sent_manifest::SentManifest;
-use crate::stamps::{FileStamp, StampJudge, has_reliable_times, has_unique_inodes};
+use crate::stamps::{FileStamp, StampJudge, has_reliable_times, has_unique_inodes, read_birth_time};
 use crate::steps::{LeafEntry, LeafKind, Metadata, PortableId, StepSink, TreeStep, encode_name};
 use crate::tracking::sender::{FileVisit, TrackedFiles};
 use crate::tree_choice::TreeChoice;
@@ -140,7 +143,13 @@ impl<'a> CopySource<'a> {
         send: &mut StepSink<'_>,
     ) -> anyhow::Result<()> {
         self.walk_number += 1;
+        // Releases without steps take only one round. Without stamps no move can be found, and the room of the removed
+        // files may be needed.
+        let has_two_rounds =
+            self.reader.format == CopyFormat::Steps && self.choice.only.is_none() && self.index.has_stamps();
         let mut walk = TreeWalk {
+            postponed: has_two_rounds.then(WalkScope::default),
+            is_second_round: false,
             judge: StampJudge::new(&self.tuning),
             source: self,
             purpose,
@@ -153,7 +162,14 @@ impl<'a> CopySource<'a> {
             unreported_entries: 0,
             unreported_bytes: 0,
         };
-        walk.run()
+        walk.run()?;
+        walk.scope = walk.postponed.take().filter(|postponed| postponed.has_names(ROOT));
+        if walk.scope.is_some() {
+            walk.is_second_round = true;
+            walk.run()?;
+        }
+        self.index.is_of_other_boot = false;
+        Ok(())
     }
 }
 
@@ -165,22 +181,17 @@ struct Frame {
     is_listed: bool,
     /// The names that are still to be looked at, in descending order.
     pending: Vec<Name>,
-    /// The names that only the copy has. They are removed last, so that a renamed file can be linked to its old name.
+    /// The names that only the copy has.
     absent: Vec<Name>,
-}
-
-/// A leaf of the source that is ready to be sent.
-struct OpenLeaf {
-    kind: LeafKind,
-    stat: Stat,
-    metadata: Metadata,
-    file: Option<File>,
 }
 
 struct TreeWalk<'w, 'a, 's> {
     source: &'w mut CopySource<'a>,
     purpose: WalkPurpose,
     scope: Option<WalkScope>,
+    /// The names that are left for the second round. `None` in the last round.
+    postponed: Option<WalkScope>,
+    is_second_round: bool,
     send: &'w mut StepSink<'s>,
     judge: StampJudge,
     cursor: FolderCursor,
@@ -211,7 +222,7 @@ impl TreeWalk<'_, '_, '_> {
                 self.begin_folder(id, &name).map_err(|error| self.add_path(error, None))?;
             }
             let count = self.source.index.count_entries();
-            // Until a folder is left, the index also holds the names that are gone from it.
+            // Until the walk ends, the index also holds the names that are gone.
             ensure!(count <= 2 * MAX_ENTRIES, "the state folder has more than {MAX_ENTRIES} entries");
             self.unreported_entries += 1;
             if self.unreported_entries >= ENTRIES_PER_REPORT.min(self.source.tuning.steps_per_piece) {
@@ -288,8 +299,12 @@ impl TreeWalk<'_, '_, '_> {
             device.insert(has_reliable_times(folder, &self.source.tuning)?);
         }
         self.check_watchable(&stamp);
-        let frame =
-            self.choose_names(id, stamp, watch.is_some() && watch == self.source.index.folders[id].watch)?;
+        let is_known = if self.is_second_round {
+            self.scope.as_ref().is_some_and(|scope| scope.has_names(id))
+        } else {
+            watch.is_some()
+        };
+        let frame = self.choose_names(id, stamp, is_known && watch == self.source.index.folders[id].watch)?;
         self.frames.push(frame);
         self.source.index.folders[id].watch = watch;
 
@@ -302,7 +317,7 @@ impl TreeWalk<'_, '_, '_> {
         Ok(())
     }
 
-    fn choose_names(&mut self, id: FolderId, stamp: FileStamp, was_watched: bool) -> io::Result<Frame> {
+    fn choose_names(&mut self, id: FolderId, stamp: FileStamp, is_in_scope: bool) -> io::Result<Frame> {
         let choice = &self.source.choice;
         if choice.only.is_some() || choice.is_excluded(self.cursor.path()) {
             let only = choice.only.as_deref().filter(|_| id == ROOT).map(Name::from);
@@ -315,7 +330,7 @@ impl TreeWalk<'_, '_, '_> {
             });
         }
         let mut frame = match &mut self.scope {
-            Some(scope) if was_watched => {
+            Some(scope) if is_in_scope => {
                 Frame { id, stamp, is_listed: false, pending: scope.take_names(id), absent: Vec::new() }
             }
             Some(_) | None => {
@@ -337,7 +352,12 @@ impl TreeWalk<'_, '_, '_> {
     fn end_folder(&mut self) -> anyhow::Result<()> {
         let Some(frame) = self.frames.pop() else { return Ok(()) };
         for name in &frame.absent {
-            self.free_name(frame.id, name)?;
+            match &mut self.postponed {
+                Some(postponed) if self.source.index.find_entry(frame.id, name).is_some() => {
+                    postponed.add_name(&self.source.index, frame.id, name.clone());
+                }
+                Some(_) | None => self.free_name(frame.id, name)?,
+            }
         }
         // If the step into this folder was never sent, there is nothing to leave.
         if self.unannounced.pop().is_none() {
@@ -356,6 +376,14 @@ impl TreeWalk<'_, '_, '_> {
             self.source.index.remove_entry(folder, name);
         }
         Ok(())
+    }
+
+    /// Gives a leaf a spare name in the current folder, which keeps it in the copy until the second round has been there.
+    fn hold_leaf(&mut self, folder: FolderId, id: LeafId) -> anyhow::Result<()> {
+        let Some(postponed) = &mut self.postponed else { return Ok(()) };
+        let name = self.source.index.choose_spare_name(folder);
+        postponed.add_name(&self.source.index, folder, name.clone());
+        self.link_name(folder, &name, id)
     }
 
     /// Notes that a name of the current folder leads nowhere, or no longer to the same kind of entry.
@@ -388,8 +416,10 @@ impl TreeWalk<'_, '_, '_> {
             self.note_gone(name)?;
             return Ok(None);
         };
-        if let Some(IndexEntry::Folder(id)) = self.source.index.find_entry(folder, name) {
-            return Ok(Some((id, opened)));
+        match self.source.index.find_entry(folder, name) {
+            Some(IndexEntry::Folder(id)) => return Ok(Some((id, opened))),
+            Some(IndexEntry::Leaf { id, .. }) => self.hold_leaf(folder, id)?,
+            None => {}
         }
         self.free_name(folder, name)?;
         self.send_change(TreeStep::CreateFolder(encode_name(name)))?;
@@ -404,13 +434,21 @@ impl TreeWalk<'_, '_, '_> {
         if self.source.reader.leaves_out(stat) {
             return self.free_name(folder, name);
         }
-        // A folder of this name goes first, because it may hold the only name that the copy has for this inode.
-        if let Some(IndexEntry::Folder(_)) = self.source.index.find_entry(folder, name) {
-            self.free_name(folder, name)?;
-        }
         let stamp = FileStamp::of_stat(stat);
         self.check_watchable(&stamp);
-        if let Some(id) = self.find_copy_of(&stamp) {
+        let own = self.find_own_leaf(folder, name, &stamp);
+        let present = self.source.index.find_entry(folder, name);
+        let is_taken =
+            present.is_some() && (own.is_none() || own != self.source.index.find_leaf(folder, name));
+        if is_taken && let Some(postponed) = &mut self.postponed {
+            postponed.add_name(&self.source.index, folder, name.clone());
+            return own.map_or(Ok(()), |id| self.hold_leaf(folder, id));
+        }
+        // A folder of this name goes first, because it may hold the only name that the copy has for this inode.
+        if let Some(IndexEntry::Folder(_)) = present {
+            self.free_name(folder, name)?;
+        }
+        if let Some(id) = own.filter(|id| self.source.index.has_leaf(*id)) {
             // A placeholder serves only under a path that the repository knows, and its folder may have been renamed.
             let is_usable = !self.source.placeholders.contains(&id)
                 || self.source.choice.is_stored(self.cursor.path(), name, &stamp);
@@ -427,14 +465,31 @@ impl TreeWalk<'_, '_, '_> {
         self.send_leaf(folder, name, file_type(stat))
     }
 
-    /// The leaf that was copied from this inode, under whatever name.
-    fn find_copy_of(&self, stamp: &FileStamp) -> Option<LeafId> {
-        let id = self.source.index.find_copy_of(stamp.inode)?;
+    /// The leaf that was copied from the file with this name in the current folder, under whatever name.
+    fn find_own_leaf(&self, folder: FolderId, name: &OsStr, stamp: &FileStamp) -> Option<LeafId> {
+        let index = &self.source.index;
+        let id = index.find_copy_of(stamp.inode)?;
+        let earlier = index.leaves[id].stamp.filter(|_| stamp.links == 1);
+        let Some(earlier) = earlier else { return Some(id) };
         // Some network and FUSE file systems give several files one number. A file with one name is not seen twice.
-        let is_other_file = !self.is_on_reliable_device(stamp)
-            && stamp.links == 1
-            && self.source.index.leaves[id].walk == self.source.walk_number;
-        if is_other_file { None } else { Some(id) }
+        if !self.is_on_reliable_device(stamp) && index.leaves[id].walk == self.source.walk_number {
+            return None;
+        }
+        let namesake = index.find_leaf(folder, name);
+        if earlier == *stamp || namesake == Some(id) {
+            return Some(id);
+        }
+        // The number may have passed to a new file, as it does in every snapshot.
+        let is_same_file = match read_birth_time(self.cursor.current(), name) {
+            Some(born) if born <= stamp.changed && !index.is_of_other_boot => born <= earlier.changed,
+            // A watched tree finds an open file by its inode, which must therefore have only one leaf.
+            Some(_) | None => {
+                self.source.watcher.is_some()
+                    || namesake.is_none()
+                    || (earlier.size, earlier.modified) == (stamp.size, stamp.modified)
+            }
+        };
+        is_same_file.then_some(id)
     }
 
     /// Makes a name of the current folder lead to this leaf.
@@ -449,73 +504,20 @@ impl TreeWalk<'_, '_, '_> {
         Ok(())
     }
 
-    /// Returns `None` if the entry is gone, or is no longer of the `expected` type.
-    fn open_leaf(&mut self, name: &OsStr, expected: FileType) -> io::Result<Option<OpenLeaf>> {
-        let folder = self.cursor.current();
-        let ids = &mut self.source.ids;
-        if expected == FileType::RegularFile {
-            let file = match unless_gone(folder.open_file(name)) {
-                // This is how opening a socket fails.
-                Err(error) if Errno::from_io_error(&error) == Some(Errno::NXIO) => None,
-                opened => opened?,
-            };
-            let Some(file) = file else { return Ok(None) };
-            let stat = fstat(&file)?;
-            if file_type(&stat) != expected {
-                return Ok(None);
-            }
-            let metadata = Metadata::read(EntryHandle::Open(file.as_fd()), &stat, ids)?;
-            return Ok(Some(OpenLeaf { kind: LeafKind::File, stat, metadata, file: Some(file) }));
-        }
-        let Some(stat) = unless_gone(folder.stat_entry(name))? else { return Ok(None) };
-        let kind = match file_type(&stat) {
-            FileType::Symlink => match readlinkat(folder, name, Vec::new()) {
-                Ok(to) => LeafKind::Link(Bytes::copy_from_slice(to.as_bytes())),
-                // The second error means that the entry is no link any more.
-                Err(Errno::NOENT | Errno::INVAL) => return Ok(None),
-                Err(error) => return Err(error.into()),
-            },
-            FileType::Fifo => LeafKind::Pipe,
-            FileType::Socket => LeafKind::Socket,
-            _ => return Ok(None),
-        };
-        let path = folder.descriptor_path().join(name);
-        let metadata = unless_gone(Metadata::read(EntryHandle::Path(&path), &stat, ids))?;
-        Ok(metadata.map(|metadata| OpenLeaf { kind, stat, metadata, file: None }))
-    }
-
-    /// The leaf of the copy that can be changed into this entry, if there is one.
-    fn choose_leaf_to_change(
-        &self,
-        folder: FolderId,
-        name: &OsStr,
-        kind: &LeafKind,
-        stamp: &FileStamp,
-    ) -> Option<LeafId> {
-        let leaves = &self.source.index.leaves;
-        // If the source has given the inode's number to a new file, the hashes still say what the copy holds.
-        let same_inode = self.find_copy_of(stamp).filter(|id| leaves[*id].kind() == kind);
-        // A file that replaced another one often has most of its blocks. Other names of the old one must not change.
-        let same_name = self.source.index.find_leaf(folder, name);
-        let same_name = same_name.filter(|id| leaves[*id].kind() == kind && leaves[*id].names.len() == 1);
-        // The files of a snapshot are all new, and get the numbers of the last one's files in any order. A watched tree
-        // cannot go by the name, because an open file is found by its inode, which must have only one leaf.
-        if stamp.links == 1 && self.source.watcher.is_none() {
-            same_name.or(same_inode)
-        } else {
-            same_inode.or(same_name)
-        }
-    }
-
     /// Sends an entry that is new or may have changed.
     fn send_leaf(&mut self, folder: FolderId, name: &Name, expected: FileType) -> anyhow::Result<()> {
-        let Some(OpenLeaf { kind, stat, metadata, file }) = self.open_leaf(name, expected)? else {
+        let opened = OpenLeaf::open(self.cursor.current(), name, expected, &mut self.source.ids)?;
+        let Some(OpenLeaf { kind, stat, metadata, file }) = opened else {
             return self.note_gone(name);
         };
         // The service may have replaced the entry since it was checked by its name.
         self.source.reader.check_entry(&stat)?;
         let stamp = FileStamp::of_stat(&stat);
-        let changed = self.choose_leaf_to_change(folder, name, &kind, &stamp);
+        let index = &self.source.index;
+        let has_kind = |id: &LeafId| *index.leaves[*id].kind() == kind;
+        // A file that replaced another one often has most of its blocks. Other names of the old one must not change.
+        let namesake = index.find_leaf(folder, name).filter(|id| index.leaves[*id].names.len() == 1);
+        let changed = self.find_own_leaf(folder, name, &stamp).filter(has_kind).or(namesake.filter(has_kind));
         let is_placeholder =
             changed.is_none() && self.source.choice.is_stored(self.cursor.path(), name, &stamp);
         let mut is_proof = !is_placeholder
