@@ -1,15 +1,19 @@
 //! When the data of a slot are due for a backup, and which backup its next start is to get.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_model::data::{DataSource, UNMARKED};
-use quorate_model::data_backup::{DataBackup, WantedBackup};
+use quorate_model::data_backup::{BackupId, CaptureMethod, DataBackup, WantedBackup};
 use quorate_model::ids::{ServiceName, SlotId, Token};
+use quorate_model::moment::DataMoment;
 use quorate_model::spec::{DEFAULT_BACKUP_SCHEDULE, DataBackupPolicy, ServiceSpec};
 use quorate_model::units::WallMs;
 
 use crate::{Act, Rejection, RestoreRequest, SlotBackups, State, advise, slot_range};
+
+pub type BackupMoments = BTreeMap<BackupId, DataMoment>;
 
 /// Why a node has to read a slot's repository before it prepares the folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,6 +83,36 @@ impl State {
     pub fn find_backups(&self, slot: &SlotId) -> Option<&SlotBackups> {
         let repository = self.backup_policy(slot)?.repository_of(slot);
         self.data_backups.get(slot).filter(|record| record.repository == repository)
+    }
+
+    /// How this slot's data are read for a backup.
+    pub fn find_capture_method(&self, slot: &SlotId) -> CaptureMethod {
+        if self.is_database(&slot.service) {
+            return CaptureMethod::DatabaseStream;
+        }
+        let command = self.services.get(&slot.service).and_then(|service| service.spec.state.capture()?.1);
+        command.map_or(CaptureMethod::Freeze, |hook| CaptureMethod::SnapshotCommand { timeout: hook.timeout })
+    }
+
+    /// The backups of [`Self::find_backups`], each with the moment that it shows.
+    pub fn list_dated_backups(&self, slot: &SlotId) -> Vec<(&DataBackup, DataMoment)> {
+        let Some(record) = self.find_backups(slot) else { return Vec::new() };
+        let bounds = self.find_capture_method(slot).bound_moments(&record.backups);
+        let dated = record.backups.iter().zip(bounds);
+        dated
+            .map(|(backup, bound)| (backup, self.find_reported_moment(slot, backup).unwrap_or(bound)))
+            .collect()
+    }
+
+    /// The moment that this backup of the slot shows. The backup need not be listed.
+    pub fn find_backup_moment(&self, slot: &SlotId, backup: &DataBackup) -> DataMoment {
+        let listed = self.list_dated_backups(slot).into_iter().find(|(listed, _)| listed.id == backup.id);
+        let bound = || self.find_capture_method(slot).bound_moments(std::slice::from_ref(backup))[0];
+        listed.map_or_else(bound, |(_, moment)| moment)
+    }
+
+    pub fn find_reported_moment(&self, slot: &SlotId, backup: &DataBackup) -> Option<DataMoment> {
+        self.backup_moments.get(slot)?.get(&backup.id).copied()
     }
 
     /// When the next backup is due, which may be in the past. The first one is due at once. `None` if the instance has

@@ -95,7 +95,7 @@ pub use audit::AuditRecord;
 pub use clones::HostMarks;
 pub use copy_trust::{CopyCount, CopyDoubt, CopyTrust, MissedWriteRecord};
 pub use data::DataReadiness;
-pub use data_backups::BackupNeed;
+pub use data_backups::{BackupMoments, BackupNeed};
 pub use data_writers::RivalWriter;
 pub use database_backups::BY_RESTORE;
 pub use delegated::delegated_name;
@@ -273,6 +273,8 @@ pub struct State {
     pub restore_requests: RecordTable<SlotId, RestoreRequest>,
     /// How far the latest restore of each slot is.
     pub restores: RecordTable<SlotId, SlotRestore>,
+    /// The moment that each backup of a slot shows, as far as its node has reported that.
+    pub backup_moments: RecordTable<SlotId, BackupMoments>,
     /// The time of an operator's request for a backup, until that backup is made.
     pub backup_requests: RecordTable<SlotId, quorate_model::units::WallMs>,
     /// The volumes of each stack, by the service that owns them.

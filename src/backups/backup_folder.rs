@@ -53,7 +53,8 @@ pub fn remove_surplus(newest: &Path, keep: usize) -> anyhow::Result<()> {
     let names = fs::read_dir(folder)?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let mut names: Vec<String> =
         names.filter(|name| name.starts_with(prefix) && name.ends_with(ENDING) && name != newest).collect();
-    names.sort();
+    // A file that is dated after the newest one was made under another clock, and must not outlast all later ones.
+    names.sort_by_cached_key(|name| (name.as_str() < newest, name.clone()));
     names.push(newest.to_owned());
     let last_complete = names.iter().rfind(|name| !BackupGap::Incomplete.is_in(name));
     for name in names.iter().rev().skip(keep).filter(|name| Some(*name) != last_complete) {
@@ -158,6 +159,17 @@ mod tests {
         fs::write(&newest, "").unwrap();
         remove_surplus(&newest, 1).unwrap();
         assert_eq!([kept, unused].map(|digest| store.has_chunk(&digest)), [true, false]);
+    }
+
+    #[test]
+    fn a_backup_that_is_dated_in_the_future_expires_like_any_other() {
+        let folder = tempfile::tempdir().unwrap();
+        let paths = [1, 9, 2, 3].map(|time| folder.path().join(format!("c@n1@{time}{ENDING}")));
+        for path in &paths {
+            fs::write(path, "").unwrap();
+            remove_surplus(path, 2).unwrap();
+        }
+        assert_eq!(paths.map(|path| path.exists()), [false, false, true, true]);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //!
 //! A cluster prunes only what it has made itself since its last recovery. So neither a new cluster that started empty
 //! nor one that was restored for a drill can push out the backups of another. Snapshots without our tags are ignored.
-//! Own backups are ordered by generation and by a counter, so that a wrong clock never makes a new one look old.
+//! Backups are ordered by a counter, and own ones first by generation, so that a wrong clock never changes which is newest.
 //!
 //! restic also writes a snapshot if it could not read some files, and nothing in the repository marks it. So the tags
 //! say how many entries the folder had, and a snapshot with fewer is never restored. That holds on every cluster, and
@@ -14,27 +14,37 @@
 //! So the tags also say where the data came from, and if that leaves a doubt, only an operator chooses.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
-use quorate_model::data_backup::{BackupId, DataBackup, WantedBackup};
+use quorate_model::data_backup::{BackupId, CaptureMethod, DataBackup, WantedBackup};
 use quorate_model::ids::{Epoch, SlotId, Token};
 use quorate_model::job::format_utc;
-use quorate_model::spec::{BackupCalendar, MAX_KEPT_BACKUPS};
+use quorate_model::moment::{DataMoment, select_until};
+use quorate_model::retention::{GoodBackup, Retention};
+use quorate_model::spec::MAX_KEPT_BACKUPS;
 use quorate_model::units::WallMs;
 use quorate_state::State;
 use serde::Deserialize;
 
 /// How many backups State lists beyond those that a service may keep, of this cluster and of others.
 const MORE_LISTED: usize = 100;
-/// Data that have shrunk by more than this factor were probably lost.
-const SUSPECT_SHRINKAGE: u64 = 100;
-/// A fall in size is sharp if it takes a tenth of the data, and at least this much. Tiny folders vary too widely.
-const LEAST_FALL_BYTES: u64 = 4096;
-/// How long an operator has to notice that a sharp fall was a loss.
-const FALL_KEPT_MS: u64 = 30 * 24 * 60 * 60 * 1000;
-/// Limits the extra backups of a folder that shrinks regularly.
-const MAX_KEPT_FALLS: usize = 3;
+/// The tag with the end of a backup's moment. A snapshot's own time is the start.
+const END_TAG: &str = "until";
+/// The same, if the end was known only after the upload. `restic tag` then replaces the snapshot with a copy.
+const LATE_END_TAG: &str = "ended";
+
+pub(crate) fn name_end_tag(end: WallMs) -> String {
+    format!("{END_TAG}={}", end.0)
+}
+
+pub(crate) fn name_late_end_tag(end: WallMs) -> String {
+    format!("{LATE_END_TAG}={}", end.0)
+}
+
+fn parse_time(text: &str) -> Option<WallMs> {
+    Some(WallMs(text.parse::<jiff::Timestamp>().ok()?.as_millisecond().try_into().ok()?))
+}
 
 /// A cluster, between two of its recoveries.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,9 +74,24 @@ struct SnapshotJson {
     /// The snapshot that somebody has made this one from, as `restic rewrite` does.
     #[serde(default)]
     original: Option<String>,
+    /// restic writes one from its release 0.17 on.
+    #[serde(default)]
+    summary: Option<SummaryJson>,
+}
+
+#[derive(Deserialize)]
+struct SummaryJson {
+    #[serde(default)]
+    backup_end: String,
 }
 
 impl SnapshotJson {
+    /// The snapshot that this one has replaced in order to record its end.
+    fn find_undated_twin(&self) -> Option<&String> {
+        let has_late_end = self.tags.iter().flatten().any(|tag| tag.split('=').next() == Some(LATE_END_TAG));
+        self.original.as_ref().filter(|_| has_late_end)
+    }
+
     /// The cluster whose draft this is.
     fn find_drafter(&self) -> Option<&str> {
         self.tags.iter().flatten().find_map(|tag| tag.strip_prefix("draft="))
@@ -110,12 +135,17 @@ pub(crate) struct CatalogEntry {
     pub(crate) entries: u64,
     maker: BackupMaker,
     is_edited: bool,
+    /// The end of its moment. Releases before 0.14 recorded none, nor does a node that dies right after the upload.
+    end: Option<WallMs>,
+    /// When its upload had ended, by the clock of a host.
+    stored_at: Option<WallMs>,
     /// Release 0.11 recorded none.
     origin: Option<DataOrigin>,
 }
 
 impl CatalogEntry {
     fn read(json: SnapshotJson, us: &BackupMaker) -> Option<Self> {
+        let is_edited = json.original.is_some() && json.find_undated_twin().is_none();
         let tags = json.tags?;
         let tag = |name: &str| tags.iter().find_map(|tag| tag.strip_prefix(name)?.strip_prefix('='));
         let is_plain =
@@ -128,7 +158,7 @@ impl CatalogEntry {
             Some(json.id.as_str()).filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit()))?.to_owned();
         let backup = DataBackup {
             id: snapshot.get(..8)?.parse().ok()?,
-            at: WallMs(json.time.parse::<jiff::Timestamp>().ok()?.as_millisecond().try_into().ok()?),
+            at: parse_time(&json.time)?,
             bytes: tag("bytes")?.parse().ok()?,
             generation: tag("generation")?.parse().ok()?,
             other_cluster: (!is_own).then(|| cluster.clone()),
@@ -140,7 +170,9 @@ impl CatalogEntry {
             // A snapshot that was passed over for this tag alone could let its instance start empty.
             entries: tag("entries").and_then(|count| count.parse().ok()).unwrap_or(0),
             maker: BackupMaker { cluster, era, ancestors: us.ancestors.clone() },
-            is_edited: json.original.is_some(),
+            is_edited,
+            end: tag(END_TAG).or(tag(LATE_END_TAG)).and_then(|time| time.parse().ok()).map(WallMs),
+            stored_at: json.summary.and_then(|summary| parse_time(&summary.backup_end)),
             origin: tag("continues").and_then(|time| {
                 Some(DataOrigin {
                     continues: WallMs(time.parse().ok()?),
@@ -157,7 +189,7 @@ pub(crate) struct BackupCatalog {
     us: BackupMaker,
     own: Vec<CatalogEntry>,
     others: Vec<CatalogEntry>,
-    /// The ids of this cluster's drafts, which are no backups.
+    /// The ids of this cluster's snapshots that are no backups: drafts, and what an interrupted `restic tag` has left.
     pub(crate) drafts: Vec<String>,
     /// How many snapshots lack our tags.
     untagged: usize,
@@ -191,22 +223,19 @@ impl BackupCatalog {
         let (drafts, snapshots): (Vec<_>, Vec<_>) =
             snapshots.into_iter().partition(|json| json.find_drafter().is_some());
         let drafts = drafts.into_iter().filter(|json| json.find_drafter() == Some(us.cluster.as_str()));
-        let drafts = drafts.map(|json| json.id).collect();
+        let mut drafts = Vec::from_iter(drafts.map(|json| json.id));
+        let replaced =
+            BTreeSet::from_iter(snapshots.iter().filter_map(SnapshotJson::find_undated_twin).cloned());
         let count = snapshots.len();
         let entries = snapshots.into_iter().filter_map(|json| CatalogEntry::read(json, &us));
+        let (twins, entries): (Vec<_>, Vec<_>) = entries.partition(|it| replaced.contains(&it.snapshot));
+        let untagged = count - twins.len() - entries.len();
+        drafts.extend(twins.into_iter().filter(|it| it.maker == us).map(|it| it.snapshot));
         let (mut own, mut others): (Vec<_>, Vec<_>) =
-            entries.partition(|it| it.backup.other_cluster.is_none());
+            entries.into_iter().partition(|it| it.backup.other_cluster.is_none());
         own.sort_by_key(|it| Reverse((it.maker.era, it.backup.generation, it.number)));
-        others.sort_by_key(|it| Reverse((it.backup.at, it.number)));
-        Ok(Self {
-            us,
-            drafts,
-            untagged: count - own.len() - others.len(),
-            own,
-            others,
-            unread: stored,
-            complaint: String::new(),
-        })
+        others.sort_by_key(|it| Reverse((it.number, it.backup.at)));
+        Ok(Self { us, drafts, untagged, own, others, unread: stored, complaint: String::new() })
     }
 
     /// Fails unless every snapshot was read. Any of the others may be the newest.
@@ -233,10 +262,32 @@ impl BackupCatalog {
         }
     }
 
+    fn list_for_state(&self) -> impl Iterator<Item = &CatalogEntry> {
+        let own = self.own.iter().take(MAX_KEPT_BACKUPS as usize + MORE_LISTED);
+        own.chain(self.others.iter().take(MORE_LISTED))
+    }
+
     /// The list for State.
     pub(crate) fn list_backups(&self) -> Vec<DataBackup> {
-        let own = self.own.iter().take(MAX_KEPT_BACKUPS as usize + MORE_LISTED);
-        own.chain(self.others.iter().take(MORE_LISTED)).map(|entry| entry.backup.clone()).collect()
+        self.list_for_state().map(|entry| entry.backup.clone()).collect()
+    }
+
+    /// The moments of the backups in that list.
+    pub(crate) fn list_moments(&self, method: CaptureMethod) -> BTreeMap<BackupId, DataMoment> {
+        let entries = Vec::from_iter(self.list_for_state().cloned());
+        entries.iter().map(|entry| entry.backup.id).zip(date_entries(&entries, method)).collect()
+    }
+
+    /// Asks `find` when each snapshot was stored that does not say so itself.
+    pub(crate) fn add_stored_times(&mut self, find: impl Fn(&str) -> Option<WallMs>) {
+        for entry in self.own.iter_mut().chain(&mut self.others).filter(|entry| entry.end.is_none()) {
+            entry.stored_at = entry.stored_at.or_else(|| find(&entry.snapshot));
+        }
+    }
+
+    /// How many backups this cluster never removes, because it has not made them since its last recovery.
+    pub(crate) fn count_inherited(&self) -> usize {
+        self.own.iter().filter(|entry| entry.maker != self.us).count() + self.others.len()
     }
 
     pub(crate) fn newest_own(&self) -> Option<&DataBackup> {
@@ -290,21 +341,18 @@ impl BackupCatalog {
             .take_while(|it| it.maker == self.us && !it.is_edited && !recorded.contains(&it.backup))
     }
 
-    /// The snapshots that may go if `keep` backups are to stay.
-    pub(crate) fn list_surplus(&self, keep: u32, calendar: BackupCalendar) -> Vec<String> {
-        assert!(keep > 0, "the newest backup always stays");
+    /// The backups that `retention` does not cover. Those that are newer than all `checked` ones neither count nor go.
+    pub(crate) fn list_surplus(&self, retention: Retention, checked: &[DataBackup]) -> Vec<&CatalogEntry> {
         let prunable = self.own.iter().filter(|entry| entry.maker == self.us);
-        let kept = calendar.select(&Vec::from_iter(prunable.clone().map(|entry| entry.backup.at)));
-        // Backups of a folder that was wiped must not push out the last one that has the data.
-        let newest_bytes = self.newest_own().map_or(0, |newest| newest.bytes);
-        let last_full = prunable
-            .clone()
-            .position(|entry| entry.backup.bytes > newest_bytes.saturating_mul(SUSPECT_SHRINKAGE));
-        let around_falls = select_around_falls(&Vec::from_iter(prunable.clone().map(|entry| &entry.backup)));
-        let is_kept =
-            |index: &usize| kept.contains(index) || around_falls.contains(index) || Some(*index) == last_full;
-        let older = prunable.enumerate().skip(keep as usize);
-        older.filter(|(index, _)| !is_kept(index)).map(|(_, entry)| entry.snapshot.clone()).collect()
+        let good =
+            Vec::from_iter(prunable.skip_while(|entry| entry.is_edited || !checked.contains(&entry.backup)));
+        let measure = |entry: &&CatalogEntry| GoodBackup { at: entry.backup.at, bytes: entry.backup.bytes };
+        let kept = retention.select(&Vec::from_iter(good.iter().map(measure)));
+        good.into_iter()
+            .enumerate()
+            .filter(|(index, _)| !kept.contains(index))
+            .map(|(_, entry)| entry)
+            .collect()
     }
 
     pub(crate) fn remove(&mut self, snapshots: &[String]) {
@@ -312,10 +360,12 @@ impl BackupCatalog {
         self.others.retain(|entry| !snapshots.contains(&entry.snapshot));
     }
 
-    /// The catalog as it was at this time.
-    pub(crate) fn until(mut self, time: Option<WallMs>) -> Self {
+    /// Leaves only the backups that certainly have no write after this time.
+    pub(crate) fn until(mut self, time: Option<WallMs>, method: CaptureMethod, now: WallMs) -> Self {
+        let Some(time) = time else { return self };
         for entries in [&mut self.own, &mut self.others] {
-            entries.retain(|entry| time.is_none_or(|time| entry.backup.at <= time));
+            let selected = select_until(&date_entries(entries, method), time, now);
+            *entries = selected.into_iter().map(|index| entries[index].clone()).collect();
         }
         self
     }
@@ -374,7 +424,9 @@ impl BackupCatalog {
                 (Some(_), _) => {
                     entry.maker.cluster != newest.maker.cluster || entry.maker.era > newest.maker.era
                 }
-                (None, Some(_)) => entry.backup.at > self.find_continued(),
+                (None, Some(_)) => {
+                    self.others.first() == Some(*entry) && entry.backup.at > self.find_continued()
+                }
                 // The nodes that a recovery has left behind are still at work.
                 (None, None) => entry.maker != newest.maker && entry.number > newest.number,
             };
@@ -404,147 +456,15 @@ impl BackupCatalog {
     }
 }
 
-/// The indexes of the backups on both sides of the largest recent falls in size. `backups` has the newest first.
-///
-/// The backup before a fall may be the last with the data. The one after it is the only record of the fall and its time,
-/// because the folder may grow again.
-fn select_around_falls(backups: &[&DataBackup]) -> BTreeSet<usize> {
-    let mut falls = Vec::new();
-    for (index, (after, before)) in backups.iter().zip(backups.iter().skip(1)).enumerate() {
-        let lost = before.bytes.saturating_sub(after.bytes);
-        let age = backups[0].at.0.saturating_sub(after.at.0);
-        if lost >= LEAST_FALL_BYTES.max(before.bytes / 10) && age <= FALL_KEPT_MS {
-            falls.push((Reverse(lost), index));
-        }
-    }
-    falls.sort_unstable();
-    falls.into_iter().take(MAX_KEPT_FALLS).flat_map(|(_, index)| [index, index + 1]).collect()
+/// The moment of each entry. One that has not recorded its end gets the earliest time by which it must have ended.
+fn date_entries(entries: &[CatalogEntry], method: CaptureMethod) -> Vec<DataMoment> {
+    let bounds = method.bound_moments(&Vec::from_iter(entries.iter().map(|entry| entry.backup.clone())));
+    let date = |(entry, bound): (&CatalogEntry, DataMoment)| {
+        let stored_at = entry.stored_at.filter(|time| (bound.from..bound.until).contains(time));
+        DataMoment::between(bound.from, entry.end.or(stored_at).unwrap_or(bound.until))
+    };
+    entries.iter().zip(bounds).map(date).collect()
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn maker(cluster: &str, epoch: u64) -> BackupMaker {
-        BackupMaker { cluster: cluster.to_owned(), era: (Epoch(epoch), epoch - 1), ancestors: Vec::new() }
-    }
-
-    /// Each row has the maker, the generation, the number, which is also the id, and the day.
-    fn catalog(us: BackupMaker, rows: &[(BackupMaker, &str, u64, u32)]) -> BackupCatalog {
-        let snapshots = rows.iter().map(|(maker, generation, number, day)| {
-            let size = FolderSize { bytes: 7, entries: 2 };
-            let tags = BackupCatalog::empty(maker.clone()).build_tags(generation.parse().unwrap(), size, DataOrigin::default());
-            let tags = tags.replace("number=1", &format!("number={number}"));
-            let tags: Vec<&str> = tags.split(',').collect();
-            json!({"id": format!("{number:08}"), "time": format!("2027-01-{day:02}T02:30:00+01:00"), "tags": tags})
-        });
-        let by_hand = json!({"id": "ffffffff", "time": "2020-01-01T00:00:00.5Z"});
-        BackupCatalog::parse(
-            &json!(snapshots.chain([by_hand]).collect::<Vec<_>>()).to_string(),
-            BTreeSet::new(),
-            us,
-        )
-        .unwrap()
-    }
-
-    #[test]
-    fn a_cluster_prunes_only_what_it_has_made_since_its_recovery_whatever_the_clocks_said() {
-        let rows = [
-            (maker("lost", 1), "1.5", 1, 1),
-            (maker("new", 1), "1.5", 2, 2),
-            (maker("new", 2), "2.9", 3, 30),
-            (maker("new", 2), "2.9", 4, 4),
-            (maker("new", 2), "2.20", 5, 3),
-            (maker("new", 3), "3.7", 6, 6),
-        ];
-        let seen = catalog(maker("new", 2), &rows);
-        assert_eq!(seen.list_surplus(1, BackupCalendar::default()), ["00000004", "00000003"]);
-        let listed: Vec<_> =
-            seen.list_backups().iter().map(|it| (it.id.0, it.other_cluster.is_some())).collect();
-        assert_eq!(listed, [(5, false), (4, false), (3, false), (2, false), (6, true), (1, true)]);
-        assert_eq!(seen.next_number(), 7);
-        assert!(catalog(maker("third", 1), &rows).list_surplus(1, BackupCalendar::default()).is_empty());
-    }
-
-    #[test]
-    fn backups_of_a_wiped_folder_neither_push_out_nor_hide_the_last_full_one() {
-        let rows = [1, 2, 3, 4, 5].map(|number| (maker("new", 1), "1.5", number, number as u32));
-        let mut seen = catalog(maker("new", 1), &rows);
-        seen.own[..3].iter_mut().for_each(|entry| entry.backup.bytes = 0);
-        assert_eq!(seen.list_surplus(2, BackupCalendar::default()), ["00000003", "00000001"]);
-        assert!(seen.choose(&"db/0".parse().unwrap(), BackupPurpose::Restore(WantedBackup::Latest)).is_err());
-    }
-
-    /// Makes a backup a day with these sizes in MiB, and prunes after each with `keep: 1`. Returns the days that are left.
-    fn prune_daily(sizes: &[u64]) -> Vec<u64> {
-        let mut seen = BackupCatalog::empty(maker("new", 1));
-        for (day, size) in (1_u64..).zip(sizes) {
-            let mut entry = catalog(maker("new", 1), &[(maker("new", 1), "1.5", day, 1)]).own.remove(0);
-            entry.backup.at = WallMs(day * 86_400_000);
-            entry.backup.bytes = size << 20;
-            seen.own.insert(0, entry);
-            let surplus = seen.list_surplus(1, BackupCalendar::default());
-            seen.remove(&surplus);
-        }
-        seen.own.iter().rev().map(|entry| entry.number).collect()
-    }
-
-    #[test]
-    fn the_backup_before_a_sharp_fall_stays_for_thirty_days_although_the_folder_grows_again() {
-        assert_eq!(prune_daily(&[100, 100, 91, 91]), [4]);
-        let mut sizes = vec![100, 100, 90];
-        sizes.extend([120; 30]);
-        assert_eq!(prune_daily(&sizes), [2, 3, 33]);
-        sizes.push(120);
-        assert_eq!(prune_daily(&sizes), [34]);
-    }
-
-    #[test]
-    fn smaller_falls_neither_pile_up_nor_push_out_the_backup_before_a_sharp_fall() {
-        let sizes = [vec![500, 40], [60, 40].repeat(9)].concat();
-        assert_eq!(prune_daily(&sizes), [1, 2, 17, 18, 19, 20]);
-    }
-
-    #[test]
-    fn a_first_start_gets_the_newest_backup_unless_that_is_in_doubt_or_was_erased() {
-        let slot = "db/0".parse().unwrap();
-        let choose = |rows: &[(BackupMaker, &str, u64, u32)], is_purged: bool| {
-            let seen = catalog(maker("new", 1), rows);
-            seen.choose(&slot, BackupPurpose::FirstStart(&|_| is_purged))
-                .ok()
-                .map(|entry| entry.map(|it| it.number))
-        };
-        let lost = |number: u64| (maker("lost", 1), "1.5", number, number as u32);
-        assert_eq!(choose(&[], false), None, "the snapshot that was made by hand may have the data");
-        assert_eq!(choose(&[lost(1), lost(2)], false), Some(Some(2)));
-        assert_eq!(choose(&[lost(1), (maker("trial", 1), "1.5", 2, 2)], false), None);
-        let own = [(maker("new", 1), "1.5", 2, 2)];
-        assert_eq!((choose(&own, false), choose(&own, true)), (Some(Some(2)), Some(None)));
-    }
-
-    #[test]
-    fn latest_is_refused_after_a_drill_an_empty_start_or_a_partial_list_and_an_id_is_not() {
-        let slot = "db/0".parse().unwrap();
-        let choose = |seen: &BackupCatalog, wanted: &str| {
-            let purpose = BackupPurpose::Restore(wanted.parse().unwrap());
-            seen.choose(&slot, purpose).ok().map(|entry| entry.unwrap().number)
-        };
-        let rows = [("first", 1), ("first", 2), ("second", 3), ("second", 4)]
-            .map(|(cluster, number)| (maker(cluster, 1), "1.5", number, number as u32));
-        for cluster in ["first", "third"] {
-            assert_eq!(choose(&catalog(maker(cluster, 1), &rows), "latest"), None, "{cluster}");
-        }
-        let mut seen = catalog(maker("second", 1), &rows);
-        for (continued, began_empty, wanted) in [(1, false, None), (0, true, None), (0, false, Some(4))] {
-            seen.own[0].origin =
-                Some(DataOrigin { continues: seen.others[continued].backup.at, began_empty });
-            assert_eq!((choose(&seen, "latest"), choose(&seen, "00000002")), (wanted, Some(2)));
-        }
-        seen.own[0].origin = None;
-        assert_eq!(choose(&seen, "latest"), Some(4));
-        seen.unread.insert("00000005".to_owned());
-        assert_eq!((choose(&seen, "latest"), choose(&seen, "00000002")), (None, Some(2)));
-    }
-}
+mod tests;

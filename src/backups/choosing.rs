@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, anyhow, ensure};
+use quorate_host::cluster_time::cluster_now;
 use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::job::format_utc;
@@ -33,7 +34,8 @@ pub(crate) fn choose_backups<'a>(
     };
     let asked = wanted.and(stack.restore.as_ref());
     let until = asked.and_then(|(_, scope)| scope.until);
-    let catalog = catalog.until(until.filter(|_| wanted == Some(WantedBackup::Latest)));
+    let (method, now) = (state.find_capture_method(slot), cluster_now());
+    let catalog = catalog.until(until.filter(|_| wanted == Some(WantedBackup::Latest)), method, now);
     if may_have(slot, &catalog, wanted) {
         return choose_one(state, slot, wanted, restic, catalog).map(Vec::from_iter);
     }
@@ -43,7 +45,7 @@ pub(crate) fn choose_backups<'a>(
     // A copy under another name reads only the backups of the whole stack.
     for former in list_former_slots(state, &slot.service, stack).iter().filter(|_| policy.from.is_none()) {
         let restic = restic.with_repository(policy.repository_of(former));
-        let catalog = restic.list()?.unwrap_or_else(|| restic.empty_catalog()).until(until);
+        let catalog = restic.list()?.unwrap_or_else(|| restic.empty_catalog()).until(until, method, now);
         let wanted = asked.map(|(it, _)| *it).or(wanted);
         if may_have(former, &catalog, wanted) {
             chosen.extend(choose_one(state, former, wanted, &restic, catalog)?);

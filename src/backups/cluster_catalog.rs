@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, bail};
 use quorate_model::job::format_utc;
-use quorate_model::spec::BackupCalendar;
+use quorate_model::retention::Retention;
 use quorate_model::units::WallMs;
 use quorate_state::State;
 use serde::Deserialize;
 
-const KEPT_NEWEST: usize = 10;
-const KEPT_PERIODS: BackupCalendar = BackupCalendar { daily: 14, weekly: 8, monthly: 0 };
+/// How many snapshots an error lists.
+const NAMED_NEWEST: usize = 10;
 
 /// An element of `restic snapshots --json`.
 #[derive(Deserialize)]
@@ -83,15 +83,18 @@ impl ClusterCatalog {
 
     pub(crate) fn list_surplus(&self, cluster: &str) -> Vec<String> {
         let own = Vec::from_iter(self.0.iter().filter(|stored| stored.cluster == cluster));
-        let kept = KEPT_PERIODS.select(&Vec::from_iter(own.iter().map(|stored| stored.at)));
-        let older = own.iter().enumerate().skip(KEPT_NEWEST);
-        older.filter(|(index, _)| !kept.contains(index)).map(|(_, stored)| stored.id.clone()).collect()
+        let kept = Retention::ByTime.select_by_dates(&Vec::from_iter(own.iter().map(|stored| stored.at)));
+        own.iter()
+            .enumerate()
+            .filter(|(index, _)| !kept.contains(index))
+            .map(|(_, stored)| stored.id.clone())
+            .collect()
     }
 
     pub(crate) fn find_by_id(&self, id: &str) -> anyhow::Result<&StoredCluster> {
         let found = self.0.iter().find(|stored| id.len() >= 8 && stored.id.starts_with(id));
         found.with_context(|| {
-            let newest = Vec::from_iter(self.0.iter().take(KEPT_NEWEST).map(StoredCluster::describe));
+            let newest = Vec::from_iter(self.0.iter().take(NAMED_NEWEST).map(StoredCluster::describe));
             format!("it has no snapshot {id:?}; the newest are {}", newest.join(", "))
         })
     }
@@ -144,9 +147,9 @@ mod tests {
     #[test]
     fn an_empty_cluster_neither_hides_nor_prunes_the_snapshots_of_a_lost_one() {
         let mut stored = vec![("lost", "", 3); 2];
-        stored.extend([("new", "", 0); 12]);
+        stored.extend([("new", "", 0); 17]);
         assert_eq!(catalog(&stored).choose().unwrap().number, 1);
-        assert_eq!(catalog(&stored).list_surplus("new"), ["3", "2"]);
+        assert_eq!(catalog(&stored).list_surplus("new"), ["4", "3"]);
     }
 
     #[test]

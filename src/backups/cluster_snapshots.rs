@@ -17,6 +17,7 @@ const FILE: &str = "cluster.snapshot";
 /// Up to this size of a snapshot, the whole repository is read back each time. Above it, one part is.
 const FULLY_READ_BYTES: u64 = 16 << 20;
 const READ_PARTS: u64 = 31;
+const FULL_STORAGE: &str = "the storage is full; enlarge it, or deploy a service with a lower `keep` and ask for a backup of that service";
 
 /// The way to the repository. Its methods block.
 pub struct ClusterRepository<'a> {
@@ -54,10 +55,20 @@ impl ClusterRepository<'_> {
         std::fs::rename(file, self.scratch.join(FILE))?;
         let tags = before.build_tags(state, at, bytes);
         let arguments = ["backup", "--quiet", "--force", "--host", "quorate", "--tag", &tags, FILE];
-        require_success(restic.run_locking(&arguments, self.scratch, transfer_time(bytes))?)?;
+        let upload =
+            || require_success(restic.run_locking(&arguments, self.scratch, transfer_time(bytes))?);
+        let cluster = state.cluster.id.to_string();
+        if let Err(error) = upload() {
+            if !restic.is_full(&error) {
+                return Err(error);
+            }
+            let surplus = if may_prune { before.list_surplus(&cluster) } else { Vec::new() };
+            let pruned = restic.check(bytes, None).and_then(|()| restic.forget(&surplus, bytes));
+            pruned.map_err(|_| error).and_then(|()| upload()).context(FULL_STORAGE)?;
+        }
+        restic.keep_reserve();
 
         let number = before.next_number();
-        let cluster = state.cluster.id.to_string();
         let after = self.list(&restic, true)?.unwrap_or_default();
         ensure!(
             after.0.iter().any(|stored| stored.number == number && stored.cluster == cluster),

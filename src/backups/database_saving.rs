@@ -1,5 +1,8 @@
 //! Streams the backup of a database from its primary into restic, so that it needs no room on the node's disk.
 //!
+//! A base backup of PostgreSQL has every write up to the end of its stream. restic takes its tags before it reads, so that
+//! end is added afterwards. Redis has written its whole file before it sends the first byte.
+//!
 //! # Safety
 //!
 //! restic takes the end of its input for the end of the backup. So the input is a socket, which is shut down only once the
@@ -18,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use quorate_host::cluster_time::cluster_now;
+use quorate_model::data_backup::STREAM_START_PATIENCE;
 use quorate_model::database::DatabaseKind;
 use quorate_model::ids::InstanceId;
 use quorate_model::job::format_utc;
@@ -26,14 +30,14 @@ use quorate_state::State;
 use rustix::io::{FdFlags, fcntl_setfd};
 
 use crate::BackupNode;
-use crate::catalog::{BackupCatalog, FolderSize};
+use crate::catalog::{BackupCatalog, FolderSize, name_end_tag, name_late_end_tag};
 use crate::restic::{Restic, SHORT_CALL, require_success, transfer_time};
 use crate::restic_run::{ResticCaller, explain_failure, run_watched};
 
 /// The one file is in no folder, because restic 0.18.0 fails on a `--stdin-filename` that has one.
 const ENTRIES: u64 = 1;
 /// How long a member may take until it begins to send. restic's own limit applies from then on.
-const START_PATIENCE: Duration = Duration::from_secs(3_600);
+const START_PATIENCE: Duration = Duration::from_millis(STREAM_START_PATIENCE.0);
 
 /// The primary of this round, if it runs on this node.
 pub(crate) fn find_own_primary(
@@ -79,7 +83,8 @@ fn stream_database(
     let mut writer = Some(open_input(&mut command)?);
     let (announce, size) = mpsc::channel();
     let has_failed = AtomicBool::new(false);
-    std::thread::scope(|scope| {
+    let is_written_first = kind == DatabaseKind::Redis;
+    let (end, tags) = std::thread::scope(|scope| {
         let sender = scope.spawn(|| {
             let sent = send_backup(node, (round, kind), &mut writer, announce, &has_failed);
             has_failed.fetch_or(sent.is_err(), Ordering::SeqCst);
@@ -88,13 +93,21 @@ fn stream_database(
         let is_wanted = || !has_failed.load(Ordering::SeqCst) && (restic.caller.is_wanted)();
         let stored = size.recv().context("the member has sent no backup").and_then(|bytes| {
             let origin = before.find_origin(&state, &round.slot);
-            let tags = before.build_tags(round.token, FolderSize { bytes, entries: ENTRIES }, origin);
-            store_stream(restic, (command, bytes), (&tags, at), &is_wanted)
+            let mut tags = before.build_tags(round.token, FolderSize { bytes, entries: ENTRIES }, origin);
+            if is_written_first {
+                tags = format!("{tags},{}", name_end_tag(cluster_now()));
+            }
+            store_stream(restic, (command, bytes), (&tags, at), &is_wanted).map(|()| tags)
         });
         has_failed.store(true, Ordering::SeqCst);
-        sender.join().unwrap_or_else(|_| Err(anyhow!("the sender has crashed"))).and(stored)
+        let end = sender.join().unwrap_or_else(|_| Err(anyhow!("the sender has crashed")))?;
+        anyhow::Ok((end, stored?))
     })?;
     ensure!(writer.is_none(), "restic has ended before the backup did");
+    if !is_written_first && let Err(error) = record_end(restic, &tags, end) {
+        // The backup is whole all the same. A restore to a time assumes the latest end that it can have.
+        tracing::warn!(slot = %round.slot, "cannot record when the backup ended: {error:#}");
+    }
     let catalog = restic.list()?.context("the repository is gone")?;
     catalog.require_whole()?;
     let made = catalog
@@ -102,6 +115,12 @@ fn stream_database(
         .context("restic does not list the new snapshot")?;
     ensure!(restic.is_complete(made)?, "restic has left the database out of its snapshot");
     Ok(catalog)
+}
+
+/// Adds the end to the snapshot that has all these tags.
+fn record_end(restic: &Restic<'_>, tags: &str, end: WallMs) -> anyhow::Result<()> {
+    let arguments = ["tag", "--quiet", "--tag", tags, "--add", &name_late_end_tag(end)];
+    require_success(restic.run_locking(&arguments, &restic.cache, SHORT_CALL)?).map(drop)
 }
 
 /// Returns the writing end of the command's input. Only a shutdown ends that input.
@@ -117,14 +136,15 @@ fn open_input(command: &mut Command) -> std::io::Result<UnixStream> {
     Ok(writer)
 }
 
-/// Ends the input after a whole backup. If restic has ended first, this reports no error, because restic knows the reason.
+/// Ends the input after a whole backup, and returns when its last byte came. If restic has ended first, this reports no
+/// error, because restic knows the reason.
 fn send_backup(
     node: &dyn BackupNode,
     (round, kind): (&InstanceId, DatabaseKind),
     input: &mut Option<UnixStream>,
     announce: mpsc::Sender<u64>,
     has_failed: &AtomicBool,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<WallMs> {
     let require_primary =
         |state: &State| find_own_primary(node, state, round).context("its primary has changed");
     let member = require_primary(&node.state())?;
@@ -133,9 +153,13 @@ fn send_backup(
     let began = Instant::now();
     let mut header = Vec::new();
     let mut has_restic_ended = false;
+    let mut last_piece_at = cluster_now();
     let streamed = tools.stream_backup(&member, kind, &mut |piece| {
         ensure!(!node.is_stopping(), "the node is stopping");
         require_primary(&node.state())?;
+        if !piece.is_empty() {
+            last_piece_at = cluster_now();
+        }
         let (first, rest) = piece.split_at(piece.len().min(size_of::<u64>() - header.len()));
         header.extend_from_slice(first);
         match <[u8; 8]>::try_from(header.as_slice()) {
@@ -148,7 +172,7 @@ fn send_backup(
         Ok(())
     });
     if has_restic_ended {
-        return Ok(());
+        return Ok(last_piece_at);
     }
     streamed.with_context(|| format!("{} on {}", member.slot, node.name()))?;
     let state = node.state();
@@ -156,7 +180,7 @@ fn send_backup(
     require_primary(&state)?;
     writer.shutdown(Shutdown::Write)?;
     *input = None;
-    Ok(())
+    Ok(last_piece_at)
 }
 
 fn store_stream(
@@ -168,6 +192,7 @@ fn store_stream(
     let time = format_utc(WallMs(at.0 / 1_000 * 1_000)).replace('T', " ").replace('Z', "");
     command.args(["--host", "quorate", "--tag", tags, "--time", &time]);
     let caller = ResticCaller { is_wanted, report_delay: restic.caller.report_delay };
+    restic.mark_upload();
     let output = run_watched(command, transfer_time(bytes), caller, &mut Vec::clear, |_| false)?;
     // A node that died has left its lock. The stream cannot be rewound, so the caller has to begin a new one.
     if !output.status.success() && output.stderr.contains("already locked") {

@@ -24,7 +24,7 @@ use serde::Deserialize;
 use crate::BackupNode;
 use crate::catalog::BackupCatalog;
 use crate::restic::{Restic, require_success, transfer_time};
-use crate::restic_run::{explain_failure, run_watched};
+use crate::restic_run::{ResticFailure, explain_failure, run_watched};
 use crate::work_folder::CACHE;
 
 /// With this date, plain `restic restore latest` takes any backup before a draft.
@@ -158,6 +158,7 @@ impl Restic<'_> {
             DRAFT_TIME,
             &parent,
         ];
+        self.mark_upload();
         let output = self.run_prepared(&arguments, view, transfer_time(scan.count_bytes()), &|command| {
             let busy = scan.list_unprovable(&earlier).into_iter().take(MAX_BUSY_PATTERNS);
             command.args(busy.map(|place| exclude_literally(&view.join(place))));
@@ -168,7 +169,7 @@ impl Restic<'_> {
             let summary = serde_json::from_str::<serde_json::Value>(line).ok()?;
             summary["snapshot_id"].as_str().filter(|id| id.len() >= 8).map(str::to_owned)
         });
-        let snapshot = snapshot.with_context(|| explain_failure(&output))?;
+        let snapshot = snapshot.ok_or_else(|| ResticFailure::of_output(&output))?;
         let listed = self.list_draft(&snapshot, scan.count_bytes())?;
         let draft = scan.judge_draft(&earlier, (snapshot, catalog.next_number()), listed);
         replace_file(&self.locate_draft_record(slot), &draft.encode(&boot_id()?), Durability::Synced)

@@ -14,8 +14,8 @@ use quorate_host::layout::DataLayout;
 use quorate_host::system::Account;
 use quorate_model::data_backup::BackupNews;
 use quorate_model::ids::{AssetName, InstanceId, NodeId, SlotId};
+use quorate_model::moment::DataMoment;
 use quorate_model::room::DiskAmount;
-use quorate_model::units::WallMs;
 use quorate_state::State;
 use quorate_state::command::DataChange;
 
@@ -48,7 +48,7 @@ pub trait BackupNode: Send + Sync + 'static {
         id: &InstanceId,
         trees: &[LiveTree<'_>],
         send: &mut dyn FnMut(usize, StatePiece) -> anyhow::Result<()>,
-    ) -> anyhow::Result<WallMs>;
+    ) -> anyhow::Result<DataMoment>;
     /// Sets the reason that `why` gives for an instance that waits for this generation's folder.
     fn explain_wait(&self, id: &InstanceId, why: Option<String>);
     /// Reports to the cluster, and waits until this node's State has the report. Returns false if that did not happen.

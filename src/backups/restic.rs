@@ -14,7 +14,7 @@ use quorate_host::confinement::ReadBarrier;
 use quorate_host::file_modes::{OWNER_ONLY, make_folder};
 use quorate_host::layout::DEFAULT_PATH;
 use quorate_host::subprocess::{ProgramCall, ProgramOutput, find_program};
-use quorate_model::data_backup::{DataBackup, OPTIONAL_VARIABLES, PASSWORD, S3_KEYS};
+use quorate_model::data_backup::{DataBackup, OPTIONAL_VARIABLES, PASSWORD, S3_KEYS, limit_transfer};
 use quorate_model::env_file::Variables;
 use quorate_model::ids::SlotId;
 use quorate_model::job::format_utc;
@@ -26,7 +26,7 @@ use serde::de::IgnoredAny;
 
 use crate::BackupNode;
 use crate::catalog::{BackupCatalog, BackupMaker, CatalogEntry};
-use crate::restic_run::{ResticCaller, TimeLimits, explain_failure, run_watched};
+use crate::restic_run::{ResticCaller, ResticFailure, TimeLimits, explain_failure, run_watched};
 use crate::work_folder::{CACHE, FOLDERS, STATE, open_work_root, work_root};
 
 /// What it gets from the node's own environment.
@@ -39,9 +39,6 @@ pub(crate) const CHECK: [&str; 4] = ["check", "--quiet", "--no-lock", "--with-ca
 /// The time for a call that moves no data.
 pub(crate) const SHORT_CALL: TimeLimits =
     TimeLimits { usual: Duration::from_secs(30), longest: Duration::from_secs(120) };
-/// A transfer gets this time, and as much more as it takes at the slowest rate.
-const TRANSFER_TIME: Duration = Duration::from_secs(15 * 60);
-const SLOWEST_BYTES_PER_SECOND: u64 = 128 * 1024;
 const TIGHT_DISK_BYTES: u64 = 512 << 20;
 const MAX_OUTPUT_BYTES: usize = 32 << 20;
 /// restic's exit code if it has made a snapshot that lacks some files.
@@ -179,7 +176,7 @@ impl<'a> Restic<'a> {
             let command = self.build_command(&["snapshots", "--json", "--no-lock"], &self.cache);
             let output = run_watched(command, SHORT_CALL, self.caller, &mut limit_output, lacks_bucket)?;
             if output.status.success() && output.stderr.is_empty() {
-                let catalog = BackupCatalog::parse(&output.stdout, BTreeSet::new(), self.us.clone())?;
+                let catalog = self.parse_catalog(&output.stdout, BTreeSet::new())?;
                 if catalog.list_backups() == recorded {
                     return Ok(Some(catalog));
                 }
@@ -192,8 +189,14 @@ impl<'a> Restic<'a> {
     pub(crate) fn read_snapshots(&self, stored: BTreeSet<String>) -> anyhow::Result<BackupCatalog> {
         let output = self.run(&["snapshots", "--json", "--no-lock"], &self.cache, SHORT_CALL)?;
         let output = require_success(output)?;
-        let mut catalog = BackupCatalog::parse(&output.stdout, stored, self.us.clone())?;
+        let mut catalog = self.parse_catalog(&output.stdout, stored)?;
         catalog.complaint = explain_failure(&output);
+        Ok(catalog)
+    }
+
+    fn parse_catalog(&self, json: &str, stored: BTreeSet<String>) -> anyhow::Result<BackupCatalog> {
+        let mut catalog = BackupCatalog::parse(json, stored, self.us.clone())?;
+        catalog.add_stored_times(|snapshot| self.find_stored_time(snapshot));
         Ok(catalog)
     }
 
@@ -273,6 +276,7 @@ impl<'a> Restic<'a> {
         }
         arguments.push(STATE);
         arguments.extend(parent.join(FOLDERS).try_exists()?.then_some(FOLDERS));
+        self.mark_upload();
         let output = self.run_prepared(&arguments, parent, transfer_time(bytes), &|command| {
             Ok(draft.map_or(Ok(()), |draft| draft.barrier.impose_on(command))?)
         })?;
@@ -317,18 +321,6 @@ impl<'a> Restic<'a> {
             incomplete.push(entry.snapshot.clone());
         }
         Ok(incomplete)
-    }
-
-    /// Removes these snapshots, and the data that only they need. `bytes` is the size of one backup.
-    pub(crate) fn forget(&self, snapshots: &[String], bytes: u64) -> anyhow::Result<()> {
-        assert!(!snapshots.is_empty(), "restic is never left to choose the snapshots");
-        let mut arguments = vec!["forget", "--quiet", "--cleanup-cache"];
-        arguments.extend(snapshots.iter().map(String::as_str));
-        let output = require_success(self.run_locking(&arguments, &self.cache, transfer_time(bytes))?)?;
-        let left = self.list_stored()?.context("the repository is gone")?;
-        ensure!(!snapshots.iter().any(|id| left.contains(id)), "{}", explain_failure(&output));
-        // With `forget --prune`, restic 0.18 erases the data even of a snapshot that it could not remove.
-        require_success(self.run_locking(&["prune", "--quiet"], &self.cache, transfer_time(bytes))?).map(drop)
     }
 
     /// A node that died has left its lock. `restic unlock` removes only locks whose holder is gone.
@@ -423,7 +415,7 @@ fn select_variables(mut variables: Variables, repository: &str, name: &str) -> a
 }
 
 pub(crate) fn transfer_time(bytes: u64) -> TimeLimits {
-    let longest = TRANSFER_TIME + Duration::from_secs(bytes / SLOWEST_BYTES_PER_SECOND);
+    let longest = Duration::from_millis(limit_transfer(bytes).0);
     // Silence says nothing here, because restic is also silent while it works.
     TimeLimits { usual: Duration::MAX, longest }
 }
@@ -457,7 +449,7 @@ fn is_absent(output: &ProgramOutput) -> bool {
 
 pub(crate) fn require_success(output: ProgramOutput) -> anyhow::Result<ProgramOutput> {
     if !output.status.success() {
-        bail!("{}", explain_failure(&output));
+        bail!(ResticFailure::of_output(&output));
     }
     Ok(output)
 }

@@ -2,6 +2,7 @@
 //! minutes and waits in silence for one that does not answer, so its exit alone would tell an operator too late.
 
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,41 @@ const MAX_COMPLAINT_BYTES: usize = 64 << 10;
 const MAX_REASON_CHARS: usize = 400;
 const RETRY_WORDS: &str = " returned error, retrying after ";
 const SILENCE: &str = "the storage probably does not answer";
+/// How file systems, SFTP servers and S3 servers say that they are full, in lower case.
+const FULL_SIGNS: [&str; 7] = [
+    "no space left on device",
+    "not enough space",
+    "quota exceeded",
+    "quotaexceeded",
+    "storage cap exceeded",
+    "minimum free",
+    "insufficient storage",
+];
+
+/// A call of restic that has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub(crate) struct ResticFailure {
+    text: String,
+    /// restic's complaints about a lack of room.
+    shortages: Vec<String>,
+}
+
+impl ResticFailure {
+    fn new(text: String, stderr: &str) -> Self {
+        let is_shortage = |line: &&str| FULL_SIGNS.iter().any(|sign| line.to_lowercase().contains(sign));
+        Self { text, shortages: stderr.lines().filter(is_shortage).map(str::to_owned).collect() }
+    }
+
+    pub(crate) fn of_output(output: &ProgramOutput) -> Self {
+        Self::new(explain_failure(output), &output.stderr)
+    }
+
+    /// True if restic lacked room for a file that is not in its `cache`, which also holds its temporary files.
+    pub(crate) fn lacks_room_outside(&self, cache: &Path) -> bool {
+        self.shortages.iter().any(|line| !line.contains(&*cache.to_string_lossy()))
+    }
+}
 
 /// How long a call may take.
 #[derive(Clone, Copy)]
@@ -144,7 +180,12 @@ fn watch_run(
         ensure!((caller.is_wanted)(), "it is no longer wanted");
         let seconds = limits.longest.as_secs();
         match find_last_complaint(&stderr) {
-            Some(complaint) => bail!("restic was stopped after {seconds} s: {complaint}"),
+            Some(complaint) => {
+                bail!(ResticFailure::new(
+                    format!("restic was stopped after {seconds} s: {complaint}"),
+                    &stderr
+                ))
+            }
             None => bail!("restic was stopped after {seconds} s; {SILENCE}"),
         }
     }
@@ -249,6 +290,20 @@ mod tests {
         let (reports, error) = run_until_killed("sleep 99");
         assert_eq!(reports, [format!("restic is still waiting after 2 s; {SILENCE}")]);
         assert_eq!(error, format!("restic was stopped after 4 s; {SILENCE}"));
+    }
+
+    #[test]
+    fn a_full_storage_is_told_from_a_full_disk_of_the_node() {
+        let is_full =
+            |line: &str| ResticFailure::new(String::new(), line).lacks_room_outside(Path::new("/q/cache"));
+        assert!(is_full(
+            "Fatal: unable to save snapshot: write /b/data/f0/f0-tmp-23: no space left on device"
+        ));
+        assert!(is_full(
+            "Save(<data/1>) returned error, retrying after 1s: client.PutObject: Bucket quota exceeded"
+        ));
+        assert!(!is_full("Fatal: write /q/cache/restic-temp-pack-1: no space left on device"));
+        assert!(!is_full("Fatal: Access Denied"));
     }
 
     #[test]

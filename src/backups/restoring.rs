@@ -32,6 +32,7 @@ use crate::downloading::{DownloadPlan, STATE_MODE, build_folder};
 use crate::early_download::{DownloadReceipt, discard_download, download_dir, read_receipt};
 use crate::gathering::{copy_former_folders, keep_other_volumes};
 use crate::last_backup::make_last_backup;
+use crate::moments::record_list;
 use crate::own_folders_staging::{
     complete_own_folders, download_own_folders, erase_own_folders, plan_own_folders,
 };
@@ -179,7 +180,7 @@ pub(crate) fn read_catalog(
     let backups = offered.list_backups();
     // An empty list would hide from the next backup that the repository is gone.
     if !backups.is_empty() && backups != recorded {
-        node.record_news(id, &restic.repository, BackupNews::Listed(backups));
+        record_list(node, id, (restic, &offered), BackupNews::Listed(backups));
     }
     Ok(catalog)
 }

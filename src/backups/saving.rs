@@ -1,4 +1,4 @@
-//! Makes the backups that are due for the data on this node, and prunes old ones.
+//! Makes the backups that are due for the data on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -14,6 +14,7 @@ use quorate_host::ticks::next_tick;
 use quorate_model::data::UNMARKED;
 use quorate_model::data_backup::{BackupNews, DataBackup};
 use quorate_model::ids::{InstanceId, SlotId};
+use quorate_model::moment::MAX_CLOCK_ERROR;
 use quorate_model::spec::DataBackupPolicy;
 use quorate_model::text::clean_line;
 use quorate_model::units::{BootMs, Millis, WallMs};
@@ -23,12 +24,14 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout_at;
 
 use crate::BackupNode;
-use crate::catalog::{BackupCatalog, FolderSize};
+use crate::catalog::{BackupCatalog, FolderSize, name_end_tag};
 use crate::damage::{DamagedRepository, is_marked_damaged};
 use crate::database_restoring::{SeedDownloads, list_needed_downloads};
 use crate::database_saving::{find_own_primary, save_database};
 use crate::drafts::remove_unused_records;
+use crate::moments::{MomentSurvey, record_list};
 use crate::new_certificates::back_up_new_certificates;
+use crate::pruning::Pruning;
 use crate::restic::{Restic, SavedSnapshot};
 use crate::restic_run::{ResticCaller, UnwatchedRestic};
 use crate::restore_requests::RestoreChecks;
@@ -53,8 +56,6 @@ const LAST_CHECK_RETRY: Millis = Millis(60 * 60_000);
 /// An attempt may fail just because the instance is starting or stopping, so the first failure is not reported.
 const REPORTED_FAILURES: u32 = 2;
 pub(crate) const MAX_FAILURE_CHARS: usize = 600;
-/// A backup that is dated further ahead was made under a wrong clock, and must not put the next one off.
-const MAX_CLOCK_ERROR: Millis = Millis(10 * 60_000);
 
 /// The attempts at a backup that is due.
 struct BackupAttempts {
@@ -69,6 +70,14 @@ struct BackupAttempts {
 /// The catalog with a new backup, and the check of the repository if that has begun.
 type UncheckedBackup = (BackupCatalog, Option<UnwatchedRestic>);
 
+/// Adds a snapshot to the repository that has this catalog.
+type SaveSnapshot<'a> = &'a dyn Fn(&Restic<'_>, &BackupCatalog) -> anyhow::Result<UncheckedBackup>;
+
+/// The repository was full, and old backups have been removed since.
+#[derive(Debug, thiserror::Error)]
+#[error("the storage of the repository was full, so old backups were removed")]
+struct RoomWasMade;
+
 type AttemptTable = Mutex<BTreeMap<SlotId, BackupAttempts>>;
 
 /// Runs until the node ends. `changes` announces each change of State.
@@ -76,11 +85,13 @@ pub async fn tend_backups(node: Arc<dyn BackupNode>, mut changes: watch::Receive
     let attempts = Arc::new(AttemptTable::default());
     let mut checks = RestoreChecks::default();
     let mut seeds = SeedDownloads::default();
+    let mut moments = MomentSurvey::default();
     let mut beside = JoinSet::new();
     beside.spawn(back_up_new_certificates(node.clone()));
     while !node.is_stopping() {
         seeds.start_due(&node);
         checks.start_due(&node);
+        moments.start_due(&node);
         let requests = node.state().backup_requests.len();
         let (own_node, own_attempts) = (node.clone(), attempts.clone());
         let look = spawn_blocking(move || {
@@ -101,7 +112,7 @@ pub async fn tend_backups(node: Arc<dyn BackupNode>, mut changes: watch::Receive
 }
 
 /// True if the newest data are on this node, and nothing is about to replace them.
-fn is_source(node: &dyn BackupNode, state: &State, id: &InstanceId) -> bool {
+pub(crate) fn is_source(node: &dyn BackupNode, state: &State, id: &InstanceId) -> bool {
     if state.is_database(&id.slot.service) {
         return find_own_primary(node, state, id).is_some();
     }
@@ -130,6 +141,7 @@ fn report_damage(node: &dyn BackupNode) {
     }
 }
 
+/// A backup that was made under a wrong clock must not put the next one off.
 fn is_misdated(backup: &DataBackup, now: WallMs) -> bool {
     backup.other_cluster.is_none() && backup.at > now + MAX_CLOCK_ERROR
 }
@@ -243,20 +255,24 @@ pub(crate) fn make_backup(
     id: &InstanceId,
     policy: &DataBackupPolicy,
 ) -> anyhow::Result<()> {
-    if node.state().is_database(&id.slot.service) {
-        return store_backup(node, id, policy, |restic, before| {
-            Ok((save_database(node, id, restic, before)?, None))
-        });
+    let save = |restic: &Restic<'_>, before: &BackupCatalog| {
+        if node.state().is_database(&id.slot.service) {
+            return Ok((save_database(node, id, restic, before)?, None));
+        }
+        save_staged(node, id, policy, restic, before)
+    };
+    match store_backup(node, id, policy, &save) {
+        Err(error) if error.is::<RoomWasMade>() => store_backup(node, id, policy, &save),
+        outcome => outcome,
     }
-    store_backup(node, id, policy, |restic, before| save_staged(node, id, policy, restic, before))
 }
 
-/// Lists the repository, has `save` add a snapshot and return the new catalog, and then checks, prunes and records.
+/// Lists the repository, adds a backup, and then prunes and records. It prunes also if the backup has failed.
 fn store_backup(
     node: &dyn BackupNode,
     id: &InstanceId,
     policy: &DataBackupPolicy,
-    save: impl FnOnce(&Restic<'_>, &BackupCatalog) -> anyhow::Result<UncheckedBackup>,
+    save: SaveSnapshot<'_>,
 ) -> anyhow::Result<()> {
     let slot = &id.slot;
     // A copy stays a true one when the instance moves away, so its upload is finished.
@@ -271,7 +287,6 @@ fn store_backup(
     let report_delay = |why| report_delay(node, id, policy, why);
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
     let restic = Restic::open(node, &state, (slot, policy), caller)?;
-    let record = |news| node.record_news(id, &restic.repository, news);
     let known = state.find_backups(slot).map(|record| record.backups.as_slice());
 
     // The repository is read first, so that the instance is not frozen in vain.
@@ -280,9 +295,86 @@ fn store_backup(
         None => create_repository(node, id, policy, known.unwrap_or_default())?,
     };
     catalog.require_whole()?;
+    let had_leftovers = restic.find_upload_age().is_some();
+    let pruning = Pruning { node, id, restic: &restic };
+    let is_final = match add_backup(&pruning, (&state, policy), &mut catalog, save) {
+        Ok(is_final) => is_final,
+        Err(error) if error.is::<FailedCheck>() => return Err(error),
+        Err(error) => return Err(settle_failure(&pruning, catalog, had_leftovers, error)),
+    };
+    if !had_leftovers {
+        restic.unmark_upload();
+    }
+    let checked = catalog.list_backups();
+    let pruning_failure =
+        pruning.prune(&mut catalog, &checked, had_leftovers).err().map(|error| format!("{error:#}"));
+    restic.keep_reserve();
+    let news = BackupNews::Made { backups: catalog.list_backups(), is_final, pruning_failure };
+    ensure!(
+        record_list(node, id, (&restic, &catalog), news),
+        "the backup was made, but the cluster has not recorded it"
+    );
+    Ok(())
+}
+
+/// Prunes after a backup has failed with this error. Returns the error, which says how to make room if that is lacking.
+fn settle_failure(
+    pruning: &Pruning<'_>,
+    mut catalog: BackupCatalog,
+    had_leftovers: bool,
+    error: anyhow::Error,
+) -> anyhow::Error {
+    let Pruning { node, id, restic } = *pruning;
+    let checked =
+        node.state().find_backups(&id.slot).map(|record| record.backups.clone()).unwrap_or_default();
+    let is_full = restic.is_full(&error);
+    let before = catalog.list_backups();
+    let has_leftovers = is_full || restic.has_useless_upload(had_leftovers);
+    let pruned = pruning.prune_after_failure(&mut catalog, &checked, has_leftovers);
+    let left = Vec::from_iter(checked.iter().filter(|backup| catalog.has_id(backup.id)).cloned());
+    let has_removed = before.iter().any(|backup| checked.contains(backup) && !catalog.has_id(backup.id));
+    // An empty list would hide from the next backup that the repository is gone.
+    if has_removed && !left.is_empty() {
+        record_list(node, id, (restic, &catalog), BackupNews::Listed(left));
+    }
+    if let Err(why) = &pruned {
+        tracing::warn!(slot = %id.slot, "cannot remove old backups: {why:#}");
+    }
+    let remedy = match (pruned, catalog.count_inherited()) {
+        _ if !is_full => return error,
+        (Ok(()), _) if has_removed => return error.context(RoomWasMade),
+        (Err(why), _) if restic.is_full(&why) => {
+            "restic has no room even to remove old backups, so free a few MiB there".to_owned()
+        }
+        (Err(why), _) => format!("Enlarge it, because old backups cannot be removed ({why:#})"),
+        (Ok(()), 0) => {
+            "Enlarge it, or deploy a lower `keep` under `backup`, which removes older backups".to_owned()
+        }
+        (Ok(()), count) => format!(
+            "Enlarge it, deploy a lower `keep` under `backup`, or use `restic forget --prune` on the backups of other \
+             clusters or from before a recovery ({count})"
+        ),
+    };
+    let service = id.slot.service.stack_name();
+    error.context(format!(
+        "the storage of the repository is full. {remedy}. Then run `quorate backups {service} --now`"
+    ))
+}
+
+/// Has `save` add a snapshot unless a recent one exists, and checks the repository. Returns true if the instance had
+/// stopped before. `catalog` gets the new snapshot.
+fn add_backup(
+    pruning: &Pruning<'_>,
+    (state, policy): (&State, &DataBackupPolicy),
+    catalog: &mut BackupCatalog,
+    save: SaveSnapshot<'_>,
+) -> anyhow::Result<bool> {
+    let Pruning { node, id, restic } = *pruning;
+    let slot = &id.slot;
+    let known = state.find_backups(slot).map(|record| record.backups.as_slice());
     // An earlier attempt, on any node, may have ended before it had removed its snapshot.
-    let incomplete = restic.list_incomplete(&catalog, known.unwrap_or_default())?;
-    forget_incomplete(&restic, &incomplete)?;
+    let incomplete = restic.list_incomplete(catalog, known.unwrap_or_default())?;
+    forget_incomplete(restic, &incomplete)?;
     catalog.remove(&incomplete);
     let now = cluster_now();
     let is_recent = |newest: &DataBackup| {
@@ -298,9 +390,9 @@ fn store_backup(
         // A backup that has not passed its check must not be shown as the newest.
         let has_unchecked = known.is_some_and(|known| catalog.list_unrecorded(known).next().is_some());
         if !has_unchecked && known != Some(catalog.list_backups().as_slice()) {
-            record(BackupNews::Listed(catalog.list_backups()));
+            record_list(node, id, (restic, catalog), BackupNews::Listed(catalog.list_backups()));
         }
-        check_image_volumes(&state, slot, &catalog)?;
+        check_image_volumes(state, slot, catalog)?;
         if let Some(asked) = state.backup_requests.get(slot) {
             std::thread::sleep(Duration::from_millis(
                 asked.duration_since(cluster_now()).min(REQUEST_LEAD).0,
@@ -311,15 +403,12 @@ fn store_backup(
             // restic stores the contents that a repair has dropped only if it reads their files again.
             restic.abandon_draft(slot);
         }
-        (catalog, early_check) = save(&restic, &catalog)?;
+        (*catalog, early_check) = save(restic, catalog)?;
         is_final
     };
     let was_failing = state.find_backups(slot).is_some_and(|backups| backups.failure.is_some());
-    verify_repository(&restic, &catalog, known.unwrap_or_default(), was_failing, early_check)?;
-    let pruning_failure = prune(node, id, &restic, &mut catalog).err().map(|error| format!("{error:#}"));
-    let is_recorded = record(BackupNews::Made { backups: catalog.list_backups(), is_final, pruning_failure });
-    ensure!(is_recorded, "the backup was made, but the cluster has not recorded it");
-    Ok(())
+    verify_repository(restic, catalog, known.unwrap_or_default(), was_failing, early_check)?;
+    Ok(is_final)
 }
 
 /// Removes snapshots that lack files, which plain restic would take for backups.
@@ -388,9 +477,10 @@ fn save_staged(
     let copy = root.create_folder(&name, OWNER_ONLY)?;
     let path = work_root(node.layout()).join(&name);
     let staging = BackupStaging { node, id, policy, restic, catalog: before, copy: &copy, path: &path };
-    let saved = staging.stage().and_then(|StagedBackup { bytes, at, parent }| {
+    let saved = staging.stage().and_then(|StagedBackup { bytes, moment, parent }| {
         let tags = before.build_tags(id.token, FolderSize { bytes, entries: count_entries(&copy)? }, origin);
-        Ok((restic.save(parent.as_ref(), &path, &tags, at, bytes)?, at))
+        let tags = format!("{tags},{}", name_end_tag(moment.until));
+        Ok((restic.save(parent.as_ref(), &path, &tags, moment.from, bytes)?, moment.from))
     });
     let _else_removed_as_a_leftover = root.remove_all(&name);
     let (saved, at) = saved?;
@@ -418,54 +508,6 @@ fn save_staged(
         bail!("{why}");
     }
     Ok((catalog, early_check))
-}
-
-/// Reads State again, because restic may have taken hours, in which an operator may have raised `keep` or chosen the
-/// oldest backup.
-fn list_removable(
-    node: &dyn BackupNode,
-    id: &InstanceId,
-    catalog: &BackupCatalog,
-) -> anyhow::Result<Vec<String>> {
-    let state = node.state();
-    let policy =
-        state.backup_policy(&id.slot).filter(|_| node.is_current(&state) && is_source(node, &state, id));
-    let surplus = policy.map(|policy| catalog.list_surplus(policy.keep, policy.calendar)).unwrap_or_default();
-    ensure!(
-        surplus.is_empty() || state.may_prune_backups(&id.slot),
-        "the instance started empty, so all are kept until you choose its data with `quorate state {}`",
-        id.slot
-    );
-    Ok(surplus)
-}
-
-fn prune(
-    node: &dyn BackupNode,
-    id: &InstanceId,
-    restic: &Restic<'_>,
-    catalog: &mut BackupCatalog,
-) -> anyhow::Result<()> {
-    let bytes = catalog.newest_own().map_or(0, |newest| newest.bytes);
-    let mut surplus = list_removable(node, id, catalog)?;
-    if surplus.is_empty() {
-        return Ok(());
-    }
-    let used = restic.find_draft(&id.slot, catalog).map(|draft| draft.snapshot);
-    let unused = catalog
-        .drafts
-        .iter()
-        .filter(|draft| used.as_ref().is_none_or(|used| !draft.starts_with(used.as_str())));
-    surplus.extend(unused.cloned());
-    let forgotten = restic.forget(&surplus, bytes);
-    if forgotten.is_ok() {
-        catalog.remove(&surplus);
-    } else if let Ok(Some(listed)) = restic.list()
-        && listed.require_whole().is_ok()
-    {
-        // restic removes the snapshots before their data, so they may be gone all the same.
-        *catalog = listed;
-    }
-    forgotten
 }
 
 /// Removes the copies that a crash or a withdrawn choice has left.

@@ -30,9 +30,9 @@ use quorate_host::file_owners::FileOwners;
 use quorate_host::lock::lock;
 use quorate_host::system::Account;
 use quorate_model::ids::InstanceId;
+use quorate_model::moment::DataMoment;
 use quorate_model::room::DiskAmount;
 use quorate_model::spec::DataBackupPolicy;
-use quorate_model::units::WallMs;
 use rustix::fs::FileType;
 
 use crate::BackupNode;
@@ -56,7 +56,7 @@ const VIEW: &str = "view";
 /// A copy that is ready for restic.
 pub(crate) struct StagedBackup {
     pub(crate) bytes: u64,
-    pub(crate) at: WallMs,
+    pub(crate) moment: DataMoment,
     pub(crate) parent: Option<DraftParent>,
 }
 
@@ -252,9 +252,9 @@ impl BackupStaging<'_> {
         // Each side fails if the other does, and the one that failed first knows the reason.
         let moment = if has_writer_ended { None } else { Some(sent?) };
         written.with_context(|| format!("cannot copy the state folder on {}", node.name()))?;
-        let at = moment.context("the copy is incomplete")?;
+        let moment = moment.context("the copy is incomplete")?;
         self.move_into_place(trees)?;
-        Ok(StagedBackup { bytes: sizes.into_iter().fold(0, u64::saturating_add), at, parent: None })
+        Ok(StagedBackup { bytes: sizes.into_iter().fold(0, u64::saturating_add), moment, parent: None })
     }
 
     /// Each tree was written under its number.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_model::backup::BackupStatus;
 use quorate_model::ids::NodeId;
-use quorate_model::job::format_utc;
 use quorate_model::level::FeatureLevel;
 use quorate_model::text::clean_line;
 use quorate_proto::error::ApiError;
@@ -176,7 +175,7 @@ pub(super) fn list_instance_backups(view: &ClusterView, data: &DataView) -> Stri
     for backup in data.list_backups() {
         table.add_row([
             backup.id.to_string(),
-            format_utc(backup.at),
+            backup.moment().describe(),
             format_duration(view.at.duration_since(backup.at).0),
             format_bytes(backup.bytes),
             backup.other_cluster.as_ref().map_or("this cluster".to_owned(), |id| format!("cluster {id}")),

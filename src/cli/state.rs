@@ -398,27 +398,29 @@ fn choose_restore(
             own.next().map_or((WantedBackup::Latest, false), |newest| (WantedBackup::Id(newest.id), true))
         }
         RestorePoint::Backup(wanted) => (wanted, false),
-        RestorePoint::Until(time) => match own.find(|backup| backup.at <= time) {
-            Some(backup) => {
-                refuse_unchecked_backups(data, time, &backup.describe())?;
-                (WantedBackup::Id(backup.id), false)
+        RestorePoint::Until(time) => {
+            match data.choose_backup_until(time, view.at) {
+                Some(backup) => {
+                    refuse_unchecked_backups(data, time, &backup.describe())?;
+                    (WantedBackup::Id(backup.id), false)
+                }
+                // Its node also looks into the repositories that its services once had.
+                None if is_stack => {
+                    scope.until = Some(time);
+                    (WantedBackup::Latest, false)
+                }
+                None => {
+                    return Err(ApiError::not_found(
+                        format!(
+                            "this cluster has no backup of {} from {} or earlier",
+                            data.instance,
+                            format_utc(time)
+                        ),
+                        format!("see `quorate state {}`", data.instance),
+                    ));
+                }
             }
-            // Its node also looks into the repositories that its services once had.
-            None if is_stack => {
-                scope.until = Some(time);
-                (WantedBackup::Latest, false)
-            }
-            None => {
-                return Err(ApiError::not_found(
-                    format!(
-                        "this cluster has no backup of {} from {} or earlier",
-                        data.instance,
-                        format_utc(time)
-                    ),
-                    format!("see `quorate state {}`", data.instance),
-                ));
-            }
-        },
+        }
     };
     let mut start = describe_backup(data, wanted)?;
     if let Some(time) = scope.until {

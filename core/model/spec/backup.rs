@@ -1,7 +1,5 @@
 //! The section `state.backup`: the restic repository that gets backups of each state folder, when, and how many stay.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
 use super::Hook;
@@ -9,14 +7,17 @@ use super::field_values::{MAX_PATH_BYTES, is_default, normalize_absolute_path, n
 use crate::document::{Field, YamlMapBuilder, YamlValue, yaml_text, yaml_unquoted};
 use crate::ids::{AssetName, ServiceName, SlotId};
 use crate::job::{Timetable, check_schedule};
-use crate::units::{DAY, Millis, WallMs};
+use crate::retention::{BackupCalendar, DEFAULT_CALENDAR, DEFAULT_KEEP, Retention};
+use crate::units::{Millis, WallMs};
 
 /// State lists the backups of each instance, so their number is limited.
 pub const MAX_KEPT_BACKUPS: u32 = 500;
 /// The longest time for which an instance is ever frozen.
 pub const MAX_BACKUP_PAUSE: Millis = Millis(600_000);
 const MAX_EXCLUDES: usize = 64;
-const DEFAULT_KEEP: u32 = 14;
+/// Marks a file whose `keep` keys name the very numbers that are stored for a file without any. The last backup of the
+/// newest day stays anyway, so every release keeps the same backups with this calendar as without one.
+const WRITTEN_DEFAULT: BackupCalendar = BackupCalendar { daily: 1, weekly: 0, monthly: 0 };
 pub const DEFAULT_BACKUP_SCHEDULE: &str = "@daily";
 /// The secret of the cluster's repository, and of every service that names no other.
 pub const BACKUP_SECRET: &str = "backup";
@@ -32,7 +33,7 @@ pub struct DataBackupPolicy {
     pub secret: AssetName,
     /// Empty if a file leaves both this and the repository to the cluster.
     pub schedule: String,
-    /// How many backups of each instance stay.
+    /// How many of the newest backups stay. Read it through [`Self::retention`].
     pub keep: u32,
     /// `state.pause`. See [`super::StatePolicy::backup_pause`].
     pub pause: Millis,
@@ -58,42 +59,6 @@ pub struct DataBackupPolicy {
     pub is_of_operator: bool,
 }
 
-/// For how many days, weeks and months the last backup stays, besides the newest ones.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct BackupCalendar {
-    pub daily: u32,
-    pub weekly: u32,
-    pub monthly: u32,
-}
-
-impl BackupCalendar {
-    /// The indexes of the backups that stay, given their times, newest first. Only periods with a backup count, so an
-    /// outage removes nothing.
-    pub fn select(self, times: &[WallMs]) -> BTreeSet<usize> {
-        let mut seen: [BTreeSet<u64>; 3] = Default::default();
-        let mut kept = BTreeSet::new();
-        for (index, at) in times.iter().enumerate() {
-            let day = at.0 / DAY.0;
-            let moment =
-                jiff::Timestamp::from_millisecond(at.0.cast_signed()).unwrap_or(jiff::Timestamp::MAX);
-            let day_of_month = jiff::tz::Offset::UTC.to_datetime(moment).day().unsigned_abs();
-            // Day 0 was a Thursday, and a week begins on Monday.
-            let periods = [
-                (day, self.daily),
-                ((day + 3) / 7, self.weekly),
-                (day + 31 - u64::from(day_of_month), self.monthly),
-            ];
-            for (seen, (period, count)) in seen.iter_mut().zip(periods) {
-                if seen.len() < count as usize && seen.insert(period) {
-                    kept.insert(index);
-                }
-            }
-        }
-        kept
-    }
-}
-
 impl DataBackupPolicy {
     /// What a file without the key `backup` stands for, given [`super::StatePolicy::capture_or_default`].
     pub fn unwritten((pause, snapshot): (Millis, Option<&Hook>)) -> Option<Self> {
@@ -111,6 +76,29 @@ impl DataBackupPolicy {
             from: None,
             is_of_operator: false,
         })
+    }
+
+    /// Releases before 0.14 stored a file without `keep` keys just like one with `keep: 14`. Both get the default, which
+    /// keeps the newest 14 backups too.
+    pub fn retention(&self) -> Retention {
+        if self.keep == DEFAULT_KEEP && is_default(&self.calendar) {
+            return Retention::ByTime;
+        }
+        Retention::ByKeys { newest: self.keep, calendar: self.calendar }
+    }
+
+    /// Sets the `keep` keys for a rollback from the retention `now` to `earlier`, so that it erases no backups.
+    pub(super) fn join_retentions(&mut self, now: Retention, earlier: Retention) {
+        let list_counts = |retention| match retention {
+            Retention::ByTime => (DEFAULT_KEEP, DEFAULT_CALENDAR),
+            Retention::ByKeys { newest, calendar } => (newest, calendar),
+        };
+        let [(keep, calendar), (earlier_keep, earlier_calendar)] = [now, earlier].map(list_counts);
+        let joined = (keep.max(earlier_keep), calendar.join(earlier_calendar));
+        let is_by_time =
+            [now, earlier].contains(&Retention::ByTime) && joined == list_counts(Retention::ByTime);
+        (self.keep, self.calendar) =
+            if is_by_time { (DEFAULT_KEEP, BackupCalendar::default()) } else { joined };
     }
 
     /// True if it can reach nothing but the service's own backups in the cluster's repository.
@@ -144,10 +132,12 @@ impl DataBackupPolicy {
         out.insert_if_some("repository", self.names_repository().then(|| yaml_text(&self.repository)));
         out.insert("secret", yaml_text(&self.secret));
         out.insert_if_some("schedule", (!self.schedule.is_empty()).then(|| yaml_text(&self.schedule)));
-        out.insert("keep", yaml_unquoted(self.keep));
+        out.insert_if_some("keep", (self.retention() != Retention::ByTime).then(|| yaml_unquoted(self.keep)));
         out.insert_if_some("pause", self.own_pause.map(yaml_unquoted));
         out.insert_flag("read_only", self.read_only);
-        let BackupCalendar { daily, weekly, monthly } = self.calendar;
+        let is_mark = (self.keep, self.calendar) == (DEFAULT_KEEP, WRITTEN_DEFAULT);
+        let BackupCalendar { daily, weekly, monthly } =
+            if is_mark { BackupCalendar::default() } else { self.calendar };
         for (key, count) in [("keep_daily", daily), ("keep_weekly", weekly), ("keep_monthly", monthly)] {
             out.insert_if_some(key, (count > 0).then(|| yaml_unquoted(count)));
         }
@@ -207,6 +197,10 @@ pub(super) fn parse_backup(
         return field
             .report_error(format!("more than {MAX_KEPT_BACKUPS} backups would be kept"), "keep fewer");
     }
+    let has_keys =
+        ["keep", "keep_daily", "keep_weekly", "keep_monthly"].into_iter().any(|key| find(key).is_some());
+    let calendar =
+        if has_keys && keep? == DEFAULT_KEEP && is_default(&calendar) { WRITTEN_DEFAULT } else { calendar };
     let excluded = find("exclude").and_then(|field| field.parse_list(MAX_EXCLUDES)).unwrap_or_default();
     let from: Option<ServiceName> =
         find("from").and_then(|field| field.parse_with(256, "name a service or a stack", str::parse));
@@ -289,11 +283,15 @@ mod tests {
     }
 
     #[test]
-    fn the_last_backup_of_each_day_week_and_month_stays() {
-        // Two backups a day, from Wednesday, 4 February 1970 backwards.
-        let times = Vec::from_iter((0..70).rev().map(|half| super::WallMs(half * super::DAY.0 / 2)));
-        let calendar = super::BackupCalendar { daily: 2, weekly: 3, monthly: 5 };
-        assert_eq!(Vec::from_iter(calendar.select(&times)), [0, 2, 6, 8, 20]);
+    fn any_keep_key_replaces_the_default_even_if_it_names_the_default_number() {
+        let hours = Vec::from_iter((0..100).rev().map(|hour| super::WallMs(hour * 3_600_000)));
+        let count_kept = |keys: &str| {
+            let policy = parse("name: db", &format!("backup: {{{keys}}}")).unwrap().state.backup.unwrap();
+            policy.retention().select_by_dates(&hours).len()
+        };
+        let counts =
+            ["repository: /b", "keep: 14", "keep_weekly: 0", "keep: 3", "keep_daily: 3"].map(count_kept);
+        assert_eq!(counts, [28, 14, 14, 3, 15]);
     }
 
     #[test]
@@ -302,6 +300,8 @@ mod tests {
         for keys in [
             "backup: /mnt/backup/",
             "backup: {exclude: [cache]}",
+            "backup: {keep: 14}",
+            "backup: {keep: 3, keep_daily: 1}",
             "backup: {schedule: '@hourly'}",
             "backup: {repository: /b, from: live, keep_daily: 7, keep_monthly: 6, exclude: [a/b]}",
             "backup: {repository: /b, read_only: true, pause: 2m}",

@@ -73,8 +73,8 @@ use std::fmt;
 
 pub use assets::{ConfigUse, OnChange, ServiceAssets};
 pub use backup::{
-    BACKUP_SECRET, BackupCalendar, DEFAULT_BACKUP_SCHEDULE, DataBackupPolicy, MAX_BACKUP_PAUSE,
-    MAX_KEPT_BACKUPS, parse_backup_schedule, parse_repository,
+    BACKUP_SECRET, DEFAULT_BACKUP_SCHEDULE, DataBackupPolicy, MAX_BACKUP_PAUSE, MAX_KEPT_BACKUPS,
+    parse_backup_schedule, parse_repository,
 };
 pub use closed_ports::{ClosedAddresses, ClosedPort};
 pub use cluster_facts::ClusterFacts;

@@ -1,7 +1,8 @@
 //! What a rollback leaves of the protection of data. An earlier `keep` would erase backups for good, and a version from
 //! before the first copies and backups would end them.
 
-use super::{MaxLoss, ServiceSpec};
+use super::{MaxLoss, ServiceSpec, StatePolicy};
+use crate::retention::Retention;
 
 impl ServiceSpec {
     /// `earlier` with this spec's backups, standby copies and allowed loss. What this spec has given up of them returns.
@@ -48,11 +49,11 @@ impl ServiceSpec {
             standby.snapshot = snapshot.cloned();
         }
         if let Some(backup) = &mut state.backup {
-            backup.keep = now.backup.iter().chain(&then.backup).map(|policy| policy.keep).fold(0, u32::max);
-            let earlier = then.backup.as_ref().map(|policy| policy.calendar).unwrap_or_default();
-            backup.calendar.daily = backup.calendar.daily.max(earlier.daily);
-            backup.calendar.weekly = backup.calendar.weekly.max(earlier.weekly);
-            backup.calendar.monthly = backup.calendar.monthly.max(earlier.monthly);
+            let written = |state: &StatePolicy| state.backup.as_ref().map(|policy| policy.retention());
+            // A file without the key may have backups in the cluster's repository.
+            let unwritten = (!now.declines_backup && !backup.names_repository()).then_some(Retention::ByTime);
+            let own = backup.retention();
+            backup.join_retentions(written(now).or(unwritten).unwrap_or(own), written(&then).unwrap_or(own));
             backup.pause = pause;
             backup.snapshot = snapshot.cloned();
         }
@@ -75,6 +76,13 @@ mod tests {
             ("max_loss: all", full, full),
             (full, "copies: 1, max_loss: all, backup: {repository: /old, keep: 2}", full),
             ("backup: {repository: /b, keep: 2}", "backup: /b", "backup: /b"),
+            ("backup: /b", "backup: {repository: /b, keep: 14}", "backup: /b"),
+            ("", "backup: {keep: 3, exclude: [a]}", "backup: {exclude: [a]}"),
+            (
+                "backup: /b",
+                "backup: {repository: /b, keep: 30}",
+                "backup: {repository: /b, keep: 30, keep_daily: 14, keep_weekly: 8, keep_monthly: 6}",
+            ),
             ("", "max_loss: all", ""),
             ("backup: /b, snapshot: [new]", "backup: /a, snapshot: [old]", "backup: /b, snapshot: [old]"),
         ] {

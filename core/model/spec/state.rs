@@ -124,7 +124,7 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("state.backup.repository", "text", "the cluster's `backup.repository`", "repository: /mnt/backup", "Where the backups go: s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER, or a folder that every node has. Each instance gets a restic repository below it, such as db.0"),
     key("state.backup.secret", "name", "`backup`", "secret: backup", "Secret with the variable RESTIC_PASSWORD, and for S3 with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
     key("state.backup.schedule", "schedule", "`@daily`, or in the cluster's repository its `backup.schedule`", "schedule: \"30 2 * * *\"", "When a backup is made, written like the schedule of a job. Times are in UTC, unless the schedule begins with CRON_TZ=ZONE"),
-    key("state.backup.keep", "number", "14", "keep: 30", "How many backups of each instance are kept, up to 500"),
+    key("state.backup.keep", "number", "14", "keep: 30", "How many of the newest backups of each instance are kept, up to 500. Without any keep key, one backup of each of 24 hours, 14 days, 8 weeks and 6 months is kept too"),
     key("state.backup.keep_daily", "number", "0", "keep_daily: 7", "For how many days the last backup of the day is kept too"),
     key("state.backup.keep_weekly", "number", "0", "keep_weekly: 4", "For how many weeks the last backup of the week is kept too"),
     key("state.backup.keep_monthly", "number", "0", "keep_monthly: 12", "For how many months the last backup of the month is kept too"),

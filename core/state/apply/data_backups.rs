@@ -247,11 +247,15 @@ impl EntryApplier<'_> {
                 record.failure = None;
                 record.pruning_failure = pruning_failure.clone().map(|why| (since, why));
             }
+            BackupNews::Moments(moments) => {
+                self.state.backup_moments.insert(slot.clone(), moments.clone());
+            }
             BackupNews::Failed(why) => record.failure = Some(why.clone()),
             BackupNews::Restoring(backup) => {
                 let origin = if backup.other_cluster.is_some() { ", which another cluster made" } else { "" };
-                let text =
-                    format!("{slot} gets the backup {} of {}{origin}", backup.id, format_utc(backup.at));
+                let moment = self.state.backup_moments.get(slot).and_then(|moments| moments.get(&backup.id));
+                let time = moment.map_or_else(|| format_utc(backup.at), |moment| moment.describe());
+                let text = format!("{slot} gets the backup {} of {time}{origin}", backup.id);
                 self.emit_event(Event::Noted { subject: slot.to_string(), level: Severity::Notice, text });
                 record.restored = Some((generation, backup.clone()));
             }

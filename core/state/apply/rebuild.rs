@@ -44,6 +44,7 @@ impl State {
             copy_trust: RecordTable::new(),
             data: RecordTable::new(),
             data_backups: RecordTable::new(),
+            backup_moments: RecordTable::new(),
             restores: RecordTable::new(),
             backup_requests: RecordTable::new(),
             runs: self.runs.select(self.runs.keys().filter(|slot| self.finished_run(slot).is_some())),

@@ -163,6 +163,7 @@ impl EntryApplier<'_> {
             self.state.data.remove(slot);
             self.state.standbys.remove(slot);
             self.state.data_backups.remove(slot);
+            self.state.backup_moments.remove(slot);
             self.state.former_data.remove(slot);
         }
     }

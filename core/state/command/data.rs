@@ -90,6 +90,7 @@ impl DataChange {
     pub(super) fn required_level(&self) -> FeatureLevel {
         match self {
             Self::AssignStandbys(_) | Self::TakeStandby(_) => FeatureLevel::V0_8,
+            Self::RecordBackups { news: BackupNews::Moments(_), .. } => FeatureLevel::V0_14,
             Self::Restore(_) | Self::RecordBackups { .. } => FeatureLevel::V0_11,
             Self::AdoptImageVolumes(_) => FeatureLevel::V0_11,
             Self::RequestRestore { .. }

@@ -3,6 +3,7 @@
 use quorate_model::data_backup::{BackupId, DataBackup};
 use quorate_model::ids::SlotId;
 use quorate_model::job::format_utc;
+use quorate_model::moment::{DataMoment, select_until};
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::plan_report::format_bytes;
 use quorate_state::{RestoreStage, State};
@@ -75,6 +76,9 @@ pub struct DataBackupView {
     pub id: BackupId,
     /// The backup has every write that was made before this time.
     pub at: WallMs,
+    /// The backup has no write that was made after this time. Nodes before release 0.14 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<WallMs>,
     /// The size of its files.
     pub bytes: u64,
     /// The id of the cluster that made it; absent if this one did.
@@ -82,19 +86,24 @@ pub struct DataBackupView {
 }
 
 impl DataBackupView {
-    fn of_backup(backup: &DataBackup) -> Self {
+    fn of_backup((backup, moment): (&DataBackup, DataMoment)) -> Self {
         Self {
             id: backup.id,
             at: backup.at,
+            until: Some(moment.until),
             bytes: backup.bytes,
             other_cluster: backup.other_cluster.clone(),
         }
     }
 
+    pub fn moment(&self) -> DataMoment {
+        DataMoment::between(self.at, self.until.unwrap_or(self.at))
+    }
+
     /// Such as `the backup of 2027-01-31T02:30:00Z (42 MiB)`.
     pub fn describe(&self) -> String {
         let origin = if self.other_cluster.is_some() { ", made by another cluster" } else { "" };
-        format!("the backup of {} ({}{origin})", format_utc(self.at), format_bytes(self.bytes))
+        format!("the backup of {} ({}{origin})", self.moment().describe(), format_bytes(self.bytes))
     }
 }
 
@@ -109,6 +118,15 @@ pub(crate) fn select_advised_backups(backups: &[DataBackupView]) -> Vec<&DataBac
 /// A backup is listed only once it has passed its check, so the list may have a gap from the time when one was due.
 fn is_in_gap(time: WallMs, newest: WallMs, due_at: Option<WallMs>, is_requested: bool) -> bool {
     newest < time && (is_requested || due_at.is_some_and(|due| due <= time))
+}
+
+impl crate::DataView {
+    /// This cluster's newest backup that certainly has no write after `time`.
+    pub fn choose_backup_until(&self, time: WallMs, now: WallMs) -> Option<&DataBackupView> {
+        let own = Vec::from_iter(self.list_backups().iter().filter(|backup| backup.other_cluster.is_none()));
+        let moments = Vec::from_iter(own.iter().map(|backup| backup.moment()));
+        select_until(&moments, time, now).first().map(|index| own[*index])
+    }
 }
 
 impl DataBackupsView {
@@ -209,24 +227,22 @@ pub(crate) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
     let restoring = pending.and_then(|pending| state.find_restored_backup(slot, pending.generation));
     let (pruning_fails_since, pruning_failure) =
         written.and_then(|record| record.pruning_failure.clone()).unzip();
+    let show =
+        |backup: &DataBackup| DataBackupView::of_backup((backup, state.find_backup_moment(slot, backup)));
     Some(DataBackupsView {
         repository: policy.repository_of(slot),
         schedule: policy.schedule.clone(),
-        backups: record
-            .into_iter()
-            .flat_map(|record| &record.backups)
-            .map(DataBackupView::of_backup)
-            .collect(),
+        backups: state.list_dated_backups(slot).into_iter().map(DataBackupView::of_backup).collect(),
         due_at,
         overdue_at,
         started_from: state.data_home(slot).and_then(|home| {
             let backup = state.find_restored_backup(slot, home.generation)?;
-            Some((DataBackupView::of_backup(backup), home.generation.revision.0))
+            Some((show(backup), home.generation.revision.0))
         }),
         failure: written.and_then(|record| record.failure.clone()),
         pruning_failure,
         pruning_fails_since,
-        restoring: restoring.map(DataBackupView::of_backup),
+        restoring: restoring.map(show),
         checks_restore: state.find_open_restore(slot).is_some(),
         restore_refusal: state.restore_requests.get(slot).and_then(|request| request.refusal.clone()),
         read_only: policy.read_only,
@@ -299,6 +315,7 @@ mod tests {
             let backups = Vec::from_iter(rows.iter().map(|&(id, bytes, cluster)| DataBackupView {
                 id: BackupId(id),
                 at: WallMs(u64::from(id)),
+                until: None,
                 bytes,
                 other_cluster: cluster.map(str::to_owned),
             }));

@@ -32,6 +32,7 @@ pub(crate) struct DataRowTracker {
     seen_rules: Option<(MaxLoss, bool, bool)>,
     seen_standbys: RecordTable<SlotId, SlotStandbys>,
     seen_backups: RecordTable<SlotId, SlotBackups>,
+    seen_moments: RecordTable<SlotId, quorate_state::BackupMoments>,
     seen_restores: RecordTable<SlotId, RestoreRequest>,
     seen_progress: RecordTable<SlotId, quorate_state::SlotRestore>,
     seen_requests: RecordTable<SlotId, quorate_model::units::WallMs>,
@@ -83,6 +84,8 @@ impl DataRowTracker {
         self.seen_standbys = state.standbys.clone();
         changes.slots.extend(state.data_backups.changed_keys(&self.seen_backups).cloned());
         self.seen_backups = state.data_backups.clone();
+        changes.slots.extend(state.backup_moments.changed_keys(&self.seen_moments).cloned());
+        self.seen_moments = state.backup_moments.clone();
         changes.slots.extend(state.restore_requests.changed_keys(&self.seen_restores).cloned());
         self.seen_restores = state.restore_requests.clone();
         changes.slots.extend(state.restores.changed_keys(&self.seen_progress).cloned());

@@ -21,6 +21,8 @@ use crate::DatabaseTools;
 pub(super) const TORN: &str = "torn";
 /// The checker refuses a download with this note.
 pub(super) const UNSOUND: &str = "unsound";
+/// The member sends this note two seconds after its size.
+pub(super) const SLOW: &str = "slow";
 
 /// Has the path of the note.
 pub(super) struct NoteDatabase(pub(super) PathBuf);
@@ -48,6 +50,9 @@ impl DatabaseTools for NoteDatabase {
     ) -> anyhow::Result<()> {
         let note = fs::read_to_string(&self.0)?;
         take(&(note.len() as u64).to_be_bytes())?;
+        if note == SLOW {
+            std::thread::sleep(std::time::Duration::from_secs(2));
+        }
         take(note.as_bytes())?;
         if note == TORN {
             // This is more than a socket holds, so restic has begun to read.

@@ -4,6 +4,7 @@
 mod barrier;
 mod database;
 mod node;
+mod pruning;
 mod traffic;
 
 use std::collections::BTreeSet;
@@ -13,10 +14,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use node::LoneNode;
+use quorate_host::cluster_time::cluster_now;
 use quorate_host::lock::lock;
 use quorate_host::subprocess::find_program;
 use quorate_model::data::DataSource;
 use quorate_model::data_backup::WantedBackup;
+use quorate_model::database::DatabaseKind;
+use quorate_model::level::FeatureLevel;
+use quorate_model::units::Millis;
 use quorate_rig::parts::require;
 use quorate_rig::s3::relay::{Fault, Relay};
 use quorate_rig::s3::{S3Server, copy_empty_repository};
@@ -167,6 +172,32 @@ fn a_torn_stream_leaves_no_snapshot_and_no_database_starts_on_an_unsound_backup(
     node.back_up(database::UNSOUND).unwrap();
     let error = first_start().unwrap_err();
     assert!(format!("{error:#}").contains("the checker refuses it"), "{error:#}");
+}
+
+#[test]
+fn a_base_backup_records_the_end_of_its_stream_in_the_repository_and_in_the_cluster() {
+    require("restic", find_program("restic").is_some());
+    let folder = tempfile::tempdir().unwrap();
+    copy_empty_repository(&folder.path().join("db.0"));
+    let node = LoneNode::new("old", folder.path().to_str().unwrap(), || false).with_database(true);
+    let slot: quorate_model::ids::SlotId = "db/0".parse().unwrap();
+    node.change_state(|state| {
+        state.level = FeatureLevel::NEWEST;
+        state.services.update(&slot.service, |record| {
+            Arc::make_mut(&mut record.spec).database.as_mut().unwrap().kind = DatabaseKind::Postgres;
+        });
+    });
+    let began = cluster_now();
+    node.back_up(database::SLOW).unwrap();
+    let state = node.state();
+    let [(_, moment)] = state.list_dated_backups(&slot)[..] else {
+        panic!("there is not exactly one backup")
+    };
+    assert!(began + Millis(2_000) <= moment.until && moment.until <= cluster_now(), "{moment:?}");
+    let mut restic = std::process::Command::new("restic");
+    restic.envs(quorate_rig::s3::SECRET).args(["snapshots", "--no-cache", "--json", "--repo"]);
+    let listed = String::from_utf8(restic.arg(folder.path().join("db.0")).output().unwrap().stdout).unwrap();
+    assert!(listed.contains(&crate::catalog::name_late_end_tag(moment.until)), "{listed}");
 }
 
 fn fail_each_request(is_database: bool) {

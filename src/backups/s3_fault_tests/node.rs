@@ -18,6 +18,7 @@ use quorate_model::data::DataSource;
 use quorate_model::effect::PrepareData;
 use quorate_model::env_file::EnvSyntax;
 use quorate_model::ids::{AssetName, ClusterId, DiskId, InstanceId, NodeId, Revision, SlotId};
+use quorate_model::moment::DataMoment;
 use quorate_model::spec::{SpecDefaults, parse_service};
 use quorate_model::units::WallMs;
 use quorate_rig::s3::{SECRET, read_files};
@@ -82,6 +83,18 @@ impl LoneNode {
             self.database = Some(NoteDatabase(self.folder.path().join("source/note")));
         }
         self
+    }
+
+    pub(super) fn change_state(&self, change: impl FnOnce(&mut State)) {
+        change(Arc::make_mut(&mut lock(&self.state)));
+    }
+
+    pub(super) fn set_keep(&self, keep: u32) {
+        self.change_state(|state| {
+            state.services.update(&self.id.slot.service, |record| {
+                Arc::make_mut(&mut record.spec).state.backup.as_mut().unwrap().keep = keep;
+            });
+        });
     }
 
     /// The note in each snapshot, as plain restic reads it.
@@ -174,7 +187,7 @@ impl BackupNode for LoneNode {
         _: &InstanceId,
         trees: &[LiveTree<'_>],
         send: &mut dyn FnMut(usize, StatePiece) -> anyhow::Result<()>,
-    ) -> anyhow::Result<WallMs> {
+    ) -> anyhow::Result<DataMoment> {
         let account = Account::current()?;
         let owners = FileOwners::load(&account);
         let reader = StateReader::for_this_host(&account, &owners);
@@ -183,7 +196,7 @@ impl BackupNode for LoneNode {
             reader.send_folder(Some(&(tree.open)()?), options, |piece| send(index, piece))?;
         }
         // With this date, the next backup is due at once.
-        Ok(WallMs(cluster_now().0 - 60_000))
+        Ok(DataMoment::between(WallMs(cluster_now().0 - 60_000), cluster_now()))
     }
 
     fn explain_wait(&self, _: &InstanceId, _: Option<String>) {}

@@ -15,8 +15,8 @@ use quorate_host::instance_folder::InstanceOwner;
 use quorate_host::layout::DataLayout;
 use quorate_host::system::{Account, boot_now};
 use quorate_model::ids::{AssetName, InstanceId, NodeId, SlotId};
+use quorate_model::moment::DataMoment;
 use quorate_model::room::DiskAmount;
-use quorate_model::units::WallMs;
 use quorate_state::State;
 use quorate_state::command::{Actor, Command, DataChange, Proposal};
 use tokio::time::{sleep, timeout};
@@ -91,7 +91,7 @@ impl BackupNode for NodeContext {
         id: &InstanceId,
         trees: &[LiveTree<'_>],
         send: &mut dyn FnMut(usize, StatePiece) -> anyhow::Result<()>,
-    ) -> anyhow::Result<WallMs> {
+    ) -> anyhow::Result<DataMoment> {
         super::standby_source::send_copy(
             self,
             id,

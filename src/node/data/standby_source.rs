@@ -22,6 +22,7 @@ use quorate_host::lock::lock;
 use quorate_host::stack_folder::find_volumes;
 use quorate_host::system::{Account, boot_now};
 use quorate_model::ids::{InstanceId, SlotId};
+use quorate_model::moment::DataMoment;
 use quorate_model::spec::Workload;
 use quorate_model::stack_volumes::sees_all_data;
 use quorate_model::units::{BootMs, Millis, WallMs};
@@ -152,7 +153,7 @@ pub(super) fn open_source(context: &NodeContext, id: &InstanceId) -> anyhow::Res
     open_newest_data(context, slot, home, dir, state_account(context, slot)?.1)
 }
 
-/// Returns the moment that the copy shows: that of the freeze, or the start of the snapshot command. Only a backup has
+/// Returns the moment that the copy shows: the span of the freeze, or of the snapshot command. Only a backup has
 /// `trees`: first the state folder, and then the project's own folders.
 pub(super) fn send_copy(
     context: &NodeContext,
@@ -162,7 +163,7 @@ pub(super) fn send_copy(
     copy: &mut CopyContinuity,
     trees: &[LiveTree<'_>],
     mut send: impl FnMut(usize, StatePiece) -> anyhow::Result<()>,
-) -> anyhow::Result<WallMs> {
+) -> anyhow::Result<DataMoment> {
     let work = &context.local_work;
     let slot = &id.slot;
     let state = context.applied_state();
@@ -219,6 +220,7 @@ pub(super) fn send_copy(
         copy.frozen_after = Some(boot_now());
         let written = work.runtime.block_on(instances.run_snapshot_command(&run, hook, snapshot.path()));
         written.map_err(|why| anyhow!("state.snapshot: {why}"))?;
+        let moment = DataMoment::between(began, cluster_now());
         rules.check_chosen_links(
             &parent.open_below(snapshot.path()).context("state.snapshot left no folder")?,
             &choice,
@@ -228,7 +230,7 @@ pub(super) fn send_copy(
             copy.manifest = kept.into_manifest().into();
         }
         snapshot.send(&reader, &copy.manifest, |piece| send(0, piece))?;
-        began
+        moment
     } else {
         let may_run = instances.instance_phase(id)?.is_some_and(|phase| phase.may_run());
         ensure!(snapshot_command.is_none() || !may_run, "the instance is starting or stopping");
@@ -282,7 +284,7 @@ pub(super) fn send_copy(
             // A link may be made or removed during the passes, so neither walk alone covers the moment of the freeze.
             rules.check_chosen_links(&open()?, &choice)?;
         }
-        freezer.frozen_at
+        DataMoment::between(freezer.frozen_at, freezer.thawed_at)
     };
     // The folder gets other data only for a later generation, which this node would know of by now.
     context.applied_state().find_copy_source(slot, id.token).map(|_| moment).with_context(outdated)
@@ -295,6 +297,8 @@ pub(crate) struct GuardFreezer<'a> {
     pause: Millis,
     held: Option<JointFreeze>,
     frozen_at: WallMs,
+    /// A program of the host is not frozen, so a folder of the host may have its writes up to this time.
+    thawed_at: WallMs,
     slots: BTreeSet<SlotId>,
     began: BootMs,
     /// The revision of the State from which the slots were listed.
@@ -310,6 +314,7 @@ impl<'a> GuardFreezer<'a> {
             pause,
             held: None,
             frozen_at: cluster_now(),
+            thawed_at: cluster_now(),
             slots: BTreeSet::new(),
             began: boot_now(),
         }
@@ -381,6 +386,7 @@ impl Freezer for GuardFreezer<'_> {
     fn thaw(&mut self) -> anyhow::Result<()> {
         let work = &self.context.local_work;
         let held = self.held.take().context("the instance was not frozen")?;
+        self.thawed_at = cluster_now();
         // This node starts only what its State has, so a writer that was deployed during the freeze is listed by now.
         let state = self.context.applied_state();
         let added = state.list_volume_writers(&self.slot.service).into_iter().find(|slot| !held.covers(slot));

@@ -1,7 +1,7 @@
 //! Saves the snapshots that this node's config file asks for, test-restores each one, and reports the outcome to the
 //! cluster.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,7 +57,12 @@ pub(crate) async fn save_backups(context: Arc<NodeContext>) {
                     tracing::info!(file = saved.file, "backup saved");
                     (Some(saved), shortfall.map(BackupError::Incomplete))
                 }
-                Err(error) => (None, Some(BackupError::Failed(format!("{error:#}")))),
+                Err(error) => {
+                    if unshipped.is_none() {
+                        prune_after_failure(config, status.as_ref()).await;
+                    }
+                    (None, Some(BackupError::Failed(format!("{error:#}"))))
+                }
             };
             let error = error.map(String::from);
             if let Some(error) = &error {
@@ -74,6 +79,18 @@ pub(crate) async fn save_backups(context: Arc<NodeContext>) {
         }
         let wait = status.as_ref().map_or(LOOK_INTERVAL, |last| last.time_until_due(wall_now()));
         sleep(Duration::from_millis(wait.clamp(Millis(500), LOOK_INTERVAL).0)).await;
+    }
+}
+
+/// Applies `keep` to the backups that exist, so that a lower number makes room in a folder that is full.
+async fn prune_after_failure(config: &BackupConfig, status: Option<&BackupStatus>) {
+    let Some(newest) = status.and_then(|status| status.newest.as_ref()) else { return };
+    let (newest, keep) = (PathBuf::from(&newest.file), config.keep as usize);
+    if config.dir.as_deref().is_some_and(|dir| newest.parent() == Some(Path::new(dir))) {
+        let prune = move || if newest.is_file() { remove_surplus(&newest, keep) } else { Ok(()) };
+        if let Ok(Err(error)) = spawn_blocking(prune).await {
+            tracing::warn!("cannot remove old backups: {error:#}");
+        }
     }
 }
 

@@ -74,7 +74,7 @@ pub(crate) fn pick_backup(app: &mut App) {
             let origin = if backup.other_cluster.is_some() { ", by another cluster" } else { "" };
             let owner = if names.len() > 1 { format!(" of {name}") } else { String::new() };
             PickerChoice {
-                name: app.clock.date_time(backup.at),
+                name: app.clock.date_time(backup.moment().round_end()),
                 level: Severity::Notice,
                 text: format!("{age:>6} old {:>9}  {}{owner}{origin}", format_bytes(backup.bytes), backup.id),
                 action: PickedAction::Restore(data.instance.clone(), backup.clone()),
@@ -100,7 +100,9 @@ pub(crate) fn ask_restore(app: &mut App, instance: &str, backup: &DataBackupView
         return app.show_notice(Severity::Warning, format!("cannot restore: {instance} was deleted"));
     };
     let name = name_backup_unit(&view, data);
-    let time = app.clock.date_time(backup.at);
+    let time = app.clock.date_time(backup.moment().round_end());
+    let start = app.clock.date_time(backup.at);
+    let verb = if backup.moment().is_long() { "may" } else { "will" };
     let origin = if backup.other_cluster.is_some() { ", made by another cluster" } else { "" };
     let what = format!("restore {name} from the backup of {time}{origin}");
     let id = backup.id.to_string();
@@ -115,7 +117,7 @@ pub(crate) fn ask_restore(app: &mut App, instance: &str, backup: &DataBackupView
         name.to_owned()
     };
     let notes = vec![
-        (format!("{name} will lack everything written since {time}"), TextRole::Critical),
+        (format!("{name} {verb} lack everything written since {start}"), TextRole::Critical),
         (
             format!("{stopped} will be stopped for the restore; the current data are put aside"),
             TextRole::Base,
