@@ -5,6 +5,7 @@
 //! at the two versions, and at no name or image. It is checked at the grant.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use quorate_formats::spec::RunDigest;
 use quorate_model::ids::{GroupName, ServiceName, SlotId, Version};
@@ -120,21 +121,52 @@ impl State {
 
     /// Refuses to return one service of a project to data that have passed to another one.
     pub(crate) fn check_lone_rollback(&self, earlier: &ServiceSpec) -> Result<(), Rejection> {
-        let name = &earlier.name;
-        let project = self.project_of(name).filter(|_| self.level >= FeatureLevel::V0_14);
-        let others = project.into_iter().flat_map(|project| self.list_project_services(project));
-        let mut staying = others.filter(|other| !other.deleting && !self.has_left_file(&other.spec));
-        match staying
-            .find_map(|other| Some((&other.spec.name, self.find_contested_data(earlier, &other.spec)?)))
-        {
+        match self.list_contesting_members(earlier).next() {
             Some((other, data)) => Err(Rejection::Refused {
                 because: format!(
-                    "the earlier version of {name} writes to {data}, which has passed to {other}"
+                    "the earlier version of {} writes to {data}, which has passed to {}",
+                    earlier.name, other.name
                 ),
                 remedy: "roll the whole project back, or deploy the earlier file".into(),
             }),
             None => Ok(()),
         }
+    }
+
+    /// The same for a deploy that makes no release. A service's own file may ask to share data, but one that brings back a
+    /// mount which the service has given up was probably written before the other service had those data.
+    pub(crate) fn check_data_not_passed_on(
+        &self,
+        spec: &ServiceSpec,
+        file: &[Arc<ServiceSpec>],
+    ) -> Result<(), Rejection> {
+        let Some(stored) = self.services.get(&spec.name) else { return Ok(()) };
+        let has_passed_to = |other: &ServiceSpec| {
+            file.iter().all(|deployed| deployed.name != other.name)
+                && stored.spec.find_shared_data(other).is_none()
+                && stored.versions.iter().any(|earlier| earlier.spec.find_shared_data(other).is_some())
+        };
+        match self.list_contesting_members(spec).find(|(other, _)| has_passed_to(other)) {
+            Some((other, data)) => Err(Rejection::Refused {
+                because: format!(
+                    "{} would write to {data} again, which has passed to {}",
+                    spec.name, other.name
+                ),
+                remedy: "deploy the file of the whole project".into(),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// The services in the project's file that write data of this version unasked, each with those data.
+    fn list_contesting_members<'a>(
+        &'a self,
+        spec: &'a ServiceSpec,
+    ) -> impl Iterator<Item = (&'a ServiceSpec, &'a str)> {
+        let project = self.project_of(&spec.name).filter(|_| self.level >= FeatureLevel::V0_14);
+        let others = project.into_iter().flat_map(move |project| self.list_project_services(project));
+        let staying = others.filter(move |other| !other.deleting && !self.has_left_file(&other.spec));
+        staying.filter_map(move |other| Some((&*other.spec, self.find_contested_data(spec, &other.spec)?)))
     }
 
     /// Warns if a container begins to write the data of another project, as it does when its own project was renamed.

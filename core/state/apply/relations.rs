@@ -18,11 +18,14 @@ impl EntryApplier<'_> {
                 // That is how a stopped service is started.
                 let stored = self.state.services.get(&spec.name).filter(|service| service.spec == *spec);
                 stored.map_or(Ok(()), |service| self.state.check_not_replaced(service))?;
+                self.check_outside_release(std::slice::from_ref(spec))?;
                 self.check_deployed_relations(std::slice::from_ref(spec))
             }
-            Command::DeployServices { specs }
-            | Command::DeployWithData { specs, .. }
-            | Command::DeployRelease { specs, .. } => self.check_deployed_relations(specs),
+            Command::DeployServices { specs } | Command::DeployWithData { specs, .. } => {
+                self.check_outside_release(specs)?;
+                self.check_deployed_relations(specs)
+            }
+            Command::DeployRelease { specs, .. } => self.check_deployed_relations(specs),
             Command::DeleteService { service } | Command::PurgeService { service } => {
                 self.check_not_required(service)
             }

@@ -138,7 +138,17 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn check_turn(&self, project: &GroupName, replaces: Option<u64>) -> Result<(), Rejection> {
+        self.check_no_step_runs(project)?;
         let Some((number, release)) = self.state.releases_of(project).next() else { return Ok(()) };
+        if release.fate == ReleaseFate::Running && replaces != Some(number) {
+            let because = format!("release {number} of {project}, by {}, is in progress", release.by);
+            return Err(refused(because, "try again once it has ended"));
+        }
+        Ok(())
+    }
+
+    fn check_no_step_runs(&self, project: &GroupName) -> Result<(), Rejection> {
+        let Some((number, _)) = self.state.releases_of(project).next() else { return Ok(()) };
         if let Some(step) = self.state.find_running_step(project) {
             return Err(refused(
                 format!("release {number} of {project} is running its step {}", step.service),
@@ -148,9 +158,28 @@ impl EntryApplier<'_> {
                 ),
             ));
         }
-        if release.fate == ReleaseFate::Running && replaces != Some(number) {
-            let because = format!("release {number} of {project}, by {}, is in progress", release.by);
-            return Err(refused(because, "try again once it has ended"));
+        Ok(())
+    }
+
+    /// Holds a deploy that makes no release to the rules of one, such as a file with services of several projects. A single
+    /// server may be deployed beside a running step, because the step may be waiting for it.
+    pub(super) fn check_outside_release(&self, specs: &[Arc<ServiceSpec>]) -> Result<(), Rejection> {
+        let state = &*self.state;
+        if state.level < FeatureLevel::V0_14 {
+            return Ok(());
+        }
+        for spec in specs {
+            let name = &spec.name;
+            if state.services.get(name).is_some_and(|stored| stored.spec == *spec) {
+                continue;
+            }
+            let is_running_step = state.claims_of(name).any(|(slot, it)| state.is_running_step(slot, it));
+            if let Some(project) = state.project_of(name).or(spec.group.as_ref())
+                && (is_running_step || specs.len() > 1)
+            {
+                self.check_no_step_runs(project)?;
+            }
+            state.check_data_not_passed_on(spec, specs)?;
         }
         Ok(())
     }
