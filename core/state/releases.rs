@@ -216,7 +216,7 @@ impl State {
     }
 
     /// The services that this one starts after or runs with, directly or through others.
-    pub(crate) fn list_required<'a>(&'a self, name: &ServiceName) -> BTreeSet<&'a ServiceName> {
+    pub fn list_required<'a>(&'a self, name: &ServiceName) -> BTreeSet<&'a ServiceName> {
         let mut found = BTreeSet::new();
         let mut next = Vec::from_iter(self.services.get(name));
         while let Some(service) = next.pop() {

@@ -111,6 +111,24 @@ fn find_failure<'a>(
         };
         Some((name, because))
     })
+    .or_else(|| find_dead_prerequisite(ctx, candidate))
+}
+
+/// A server that has failed after its turn, while a service that has its turn now cannot start without it.
+fn find_dead_prerequisite<'a>(
+    ctx: &PlanContext<'a>,
+    candidate: &'a CandidateRelease,
+) -> Option<(&'a ServiceName, String)> {
+    let state = ctx.state;
+    let begun = candidate.changes.iter().filter(|(_, change)| change.turn == ReleaseTurn::Begun);
+    let unstarted = begun
+        .filter(|(name, _)| state.claims_of(name).all(|(slot, claim)| state.has_newer_version(slot, claim)));
+    unstarted.flat_map(|(name, _)| state.list_required(name)).find_map(|required| {
+        candidate.changes.get(required).filter(|it| it.turn == ReleaseTurn::Through && !it.is_step)?;
+        let service = ctx.service_record(required)?;
+        let is_serving = state.claims_of(required).any(|(slot, claim)| ctx.is_healthy(slot, claim));
+        Some((required, explain_dead(ctx, service).filter(|_| !is_serving)?))
+    })
 }
 
 fn explain_cordon(ctx: &PlanContext<'_>, name: &ServiceName) -> Option<String> {

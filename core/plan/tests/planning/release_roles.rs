@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use quorate_model::level::FeatureLevel;
-use quorate_model::spec::{ExecutorKind, OnFailure, ServiceRole, SpecDefaults, parse_services};
+use quorate_model::spec::{ExecutorKind, OnFailure, ServiceRole, ServiceSpec, SpecDefaults, parse_services};
 use quorate_state::ReleaseFate;
 use quorate_state::command::{Command, ReleaseOrder};
 
+use crate::ended_runs::ends;
 use crate::releases::{carry_out, end_migration, fate, rollback, running, take_changes};
 use crate::world::World;
 
@@ -138,4 +139,54 @@ fn a_rollback_returns_a_folder_to_its_earlier_writer_alone() {
     let writers = world.state.services.values().filter(|service| service.spec.writes_shareable_data());
     assert_eq!(Vec::from_iter(writers.map(|service| service.spec.name.as_str())), ["db"]);
     assert_eq!((running(&world).as_str(), fate(&world)), ("db:1 web:1", (3, ReleaseFate::Done)));
+}
+
+fn list_specs(release: Command) -> Vec<Arc<ServiceSpec>> {
+    let Command::DeployRelease { specs, .. } = release else { panic!("{release:?}") };
+    specs
+}
+
+#[test]
+fn a_deploy_that_makes_no_release_cuts_no_step_either() {
+    let mut world = with_release(FeatureLevel::NEWEST, &[("migrate:1", "", STEP), ("web:1", "", "")]);
+    carry_out(&mut world, release(&[("migrate:2", "", STEP), ("web:1", "", "")]));
+    let specs = list_specs(release(&[("migrate:3", "", STEP), ("web:3", "", "")]));
+    let whole = Command::DeployServices { specs: specs.clone() };
+    assert!(world.try_ask(whole.clone()).result.is_err());
+    assert!(world.try_ask(Command::Deploy { spec: specs[0].clone() }).result.is_err());
+    carry_out(&mut world, Command::Deploy { spec: specs[1].clone() });
+    assert_eq!(running(&world), "migrate:2 web:3");
+    end_migration(&mut world, 0);
+    world.ask(whole);
+}
+
+#[test]
+fn a_service_that_is_deployed_alone_may_share_a_folder_but_not_return_to_one_that_it_has_passed_on() {
+    let first = [("db:1", "/srv/rows", ""), ("dump:1", "", ""), ("web:1", "", "")];
+    let mut world = with_release(FeatureLevel::NEWEST, &first);
+    carry_out(&mut world, release(&[("db:2", "", ""), ("dump:1", "", ""), ("web:2", "/srv/rows", "")]));
+    for (image, is_accepted) in [("db:1", false), ("db:3", false), ("dump:2", true)] {
+        let spec = list_specs(release(&[(image, "/srv/rows", "")])).remove(0);
+        assert_eq!(world.try_ask(Command::Deploy { spec }).result.is_ok(), is_accepted, "{image}");
+    }
+}
+
+#[test]
+fn a_server_that_crashes_after_its_turn_fails_the_release_that_waits_for_it() {
+    let file = |db, migrate, web| {
+        [
+            (db, "", ""),
+            (migrate, "", "restart: never, role: step, after: db"),
+            (web, "", "after: [db, migrate]"),
+        ]
+    };
+    let mut world = with_release(FeatureLevel::NEWEST, &file("db:1", "migrate:1", "web:1"));
+    carry_out(&mut world, release(&file("db:2", "migrate:2", "web:2")));
+    for run in 0..3 {
+        world.instance_on("n1", "db/0", ends(3, run, u64::from(run) * 5));
+        world.settle();
+    }
+    assert_eq!(fate(&world), (2, ReleaseFate::Running));
+    end_migration(&mut world, 0);
+    assert_eq!((running(&world).as_str(), fate(&world)), ("db:1 web:1", (2, ReleaseFate::TakenBack)));
 }
