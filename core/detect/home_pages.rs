@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_model::ids::{InstanceId, NodeId};
-use quorate_model::observation::{Health, InstanceDetail, SlotReports};
+use quorate_model::observation::{Health, InstanceDetail, InstancePhase, SlotReports};
 use quorate_model::trials::{PageAnswer, PageFinding, PageQuestion, TrialStage};
 use quorate_model::units::{BootMs, Millis};
 use quorate_state::State;
@@ -39,11 +39,25 @@ impl PageRecord {
         };
         !self.is_being_asked && now >= self.answered_at + interval
     }
+
+    fn note_answer(&mut self, state: &State, question: PageQuestion, answer: PageAnswer, now: BootMs) {
+        let name = &question.instance.slot.service;
+        let is_excused = question.stage == TrialStage::Before
+            || state.project_of(name).is_some_and(|project| state.is_site_excused(project, name));
+        let is_same_release = self.finding.as_ref().is_some_and(|it| it.question.release == question.release);
+        let since = self.failing_since.filter(|_| is_same_release).unwrap_or(now);
+        self.failing_since = (answer != PageAnswer::Served && !is_excused).then_some(since);
+        let policy = state.services.get(name).and_then(|service| service.spec.update).unwrap_or_default();
+        let is_overdue = self.failing_since.is_some() && now >= since + answer.patience(policy.deadline);
+        self.has_served |= answer == PageAnswer::Served;
+        self.finding = Some(PageFinding { question, answer, is_overdue });
+    }
 }
 
 impl HomePageLog {
     /// Returns the questions to ask now, each of which has to be followed by `record`. `slots` has the health that the
-    /// instances' own checks give, and an instance is asked only once it passes those.
+    /// instances' own checks give, and an instance is asked only once it passes those. Until then, a site that the
+    /// release does not replace counts as giving no answer.
     pub fn begin_round(
         &mut self,
         state: &State,
@@ -58,11 +72,19 @@ impl HomePageLog {
             let mut record = earlier.remove(&question.instance).unwrap_or_default();
             record.is_on_trial = state.is_on_trial(slot, claim);
             let instance = slots.get(slot).and_then(|report| report.instance.as_ref());
-            if !instance.is_some_and(|it| it.id == question.instance && it.is_healthy()) {
-                (record.finding, record.failing_since) = (None, None);
-            } else if record.is_due(&question, now) {
-                record.is_being_asked = true;
-                due.push(question.clone());
+            // The rollout judges the health of an instance on trial.
+            let has_to_serve = question.stage != TrialStage::Before && !record.is_on_trial;
+            match instance.filter(|it| it.id == question.instance) {
+                Some(it) if it.is_healthy() => {
+                    if record.is_due(&question, now) {
+                        record.is_being_asked = true;
+                        due.push(question.clone());
+                    }
+                }
+                Some(it) if has_to_serve && !matches!(it.phase, InstancePhase::Unknown(_)) => {
+                    record.note_answer(state, question.clone(), PageAnswer::None, now);
+                }
+                Some(_) | None => (record.finding, record.failing_since) = (None, None),
             }
             self.pages.insert(question.instance, record);
         }
@@ -81,18 +103,8 @@ impl HomePageLog {
 
     pub fn record(&mut self, state: &State, question: PageQuestion, answer: PageAnswer, now: BootMs) {
         let Some(record) = self.pages.get_mut(&question.instance) else { return };
-        let name = &question.instance.slot.service;
-        let is_excused = question.stage == TrialStage::Before
-            || state.project_of(name).is_some_and(|project| state.is_site_excused(project, name));
-        let is_same_release =
-            record.finding.as_ref().is_some_and(|it| it.question.release == question.release);
-        let since = record.failing_since.filter(|_| is_same_release).unwrap_or(now);
-        record.failing_since = (answer != PageAnswer::Served && !is_excused).then_some(since);
-        let policy = state.services.get(name).and_then(|service| service.spec.update).unwrap_or_default();
-        let is_overdue = record.failing_since.is_some() && now >= since + answer.patience(policy.deadline);
-        record.has_served |= answer == PageAnswer::Served;
         (record.is_being_asked, record.answered_at) = (false, now);
-        record.finding = Some(PageFinding { question, answer, is_overdue });
+        record.note_answer(state, question, answer, now);
     }
 
     pub fn list_findings(&self) -> Vec<PageFinding> {

@@ -7,7 +7,7 @@ use quorate_model::front::{
     FailureExtent, RequestTrouble, SLICE_LENGTH, SiteVisits, add_up_visits, judge_requests, name_page,
 };
 use quorate_model::ids::{GroupName, ServiceName};
-use quorate_model::observation::Observed;
+use quorate_model::observation::{InstancePhase, Observed};
 use quorate_model::routes::list_routes;
 use quorate_model::trials::{PageAnswer, PageFinding, TrialStage, WARM_UP_PATIENCE};
 use quorate_model::units::{Millis, WallMs};
@@ -24,6 +24,8 @@ struct AskedPage<'a> {
     claim: &'a Claim,
     stage: TrialStage,
     is_healthy: bool,
+    /// True if its node reports on the page even while the instance is not healthy.
+    is_judged_unhealthy: bool,
     finding: Option<&'a PageFinding>,
 }
 
@@ -33,7 +35,12 @@ fn list_asked_pages<'a>(ctx: &PlanContext<'a>, project: &GroupName) -> Vec<Asked
         let received = ctx.last_contact(&claim.node).filter(|_| ctx.is_alive(&claim.node))?;
         let finding = received.report.trials.as_ref()?.pages.iter().find(|it| it.question == question);
         let is_healthy = ctx.is_healthy(slot, claim);
-        Some(AskedPage { site: &slot.service, claim, stage: question.stage, is_healthy, finding })
+        let is_judged_unhealthy = !ctx.state.is_on_trial(slot, claim)
+            && ctx
+                .reported_instance(slot, claim)
+                .is_some_and(|it| !matches!(it.phase, InstancePhase::Unknown(_)));
+        let stage = question.stage;
+        Some(AskedPage { site: &slot.service, claim, stage, is_healthy, is_judged_unhealthy, finding })
     });
     asked.collect()
 }
@@ -120,7 +127,8 @@ pub(crate) fn awaits_last_answers(
         && services.all(|(name, change)| change.turn == ReleaseTurn::Through || through.contains(name))
         && list_asked_pages(ctx, project)
             .iter()
-            .any(|page| page.is_healthy && page.finding.is_none_or(|it| it.answer != PageAnswer::Served))
+            .filter(|page| page.is_healthy || page.is_judged_unhealthy)
+            .any(|page| page.finding.is_none_or(|it| it.answer != PageAnswer::Served))
 }
 
 /// Explains why the release of this service has failed, if a site of its project shows that.

@@ -28,6 +28,8 @@ struct Site {
     front: SiteWatch,
     /// The status of the home page for each image of the server that does not answer 200.
     statuses: BTreeMap<&'static str, u16>,
+    /// What the server's own check says.
+    health: Health,
 }
 
 impl Site {
@@ -37,7 +39,7 @@ impl Site {
         world.ask(Command::RaiseLevel { to: FeatureLevel::NEWEST });
         world.ask(Command::SetOnFailure(OnFailure::RollBack));
         let (pages, front, statuses) = Default::default();
-        let mut site = Self { world, update, pages, front, statuses };
+        let mut site = Self { world, update, pages, front, statuses, health: Health::Healthy };
         site.release(1, 1);
         assert_eq!(site.pass(1), Done);
         site
@@ -61,7 +63,10 @@ impl Site {
         self.world.obey();
         let (state, now) = (self.world.state.clone(), self.world.observed.now);
         let mut slots = self.world.observed.nodes[&node("n1")].report.slots.clone();
-        slots.values_mut().filter_map(|it| it.instance.as_mut()).for_each(|it| it.health = Health::Healthy);
+        for instance in slots.values_mut().filter_map(|it| it.instance.as_mut()) {
+            instance.health =
+                if instance.id.slot.service.as_str() == "web" { self.health } else { Health::Healthy };
+        }
         for question in self.pages.begin_round(&state, &node("n1"), &slots, now) {
             let slot = &question.instance.slot;
             let version = self.world.claim(&slot.to_string()).version;
@@ -204,4 +209,23 @@ fn the_errors_of_a_version_that_was_just_replaced_excuse_no_later_one() {
     site.release(3, 1);
     site.pass(1);
     assert_eq!(site.pass_with(20, &visit(Failed)), TakenBack);
+}
+
+#[test]
+fn a_site_that_its_backend_makes_unhealthy_has_to_recover_before_the_release_is_done() {
+    for (erring_seconds, recovers) in [(0, false), (5, false), (5, true)] {
+        let mut site = Site::new(START_FIRST);
+        site.release(1, 2);
+        site.report();
+        site.world.step();
+        site.statuses.insert("web:1", 500);
+        site.pass(erring_seconds);
+        site.health = Health::Unhealthy;
+        assert_eq!(site.pass(30), Running);
+        if recovers {
+            site.statuses.clear();
+            site.health = Health::Healthy;
+        }
+        assert_eq!(site.pass(if recovers { 1 } else { 280 }), if recovers { Done } else { TakenBack });
+    }
 }
