@@ -116,6 +116,11 @@ fn wait_for_outage(
     let fault = cause.describe(home);
     let (reason, left) = match time {
         MoveTime::After(left) => (WaitReason::HomeOutage { fault }, Some(left)),
+        MoveTime::Never
+            if choose_node(ctx, &PlacementRequest::moving(ctx.state, slot, &service.spec)).is_err() =>
+        {
+            (WaitReason::HomeNotReady(home.clone(), refusal.clone()), None)
+        }
         MoveTime::Never => (WaitReason::LastingHomeOutage { fault, slot: slot.clone() }, None),
     };
     ctx.report_waiting(Subject::Slot(slot.clone()), WaitCause::Other(reason), left);

@@ -22,7 +22,7 @@ use crate::data::standby_failover::find_expected_standby;
 use crate::moves::fault_migrations::{FAILED_MOVES_SPAN, MAX_RELEASED_MOVES, is_fault_move, list_group};
 use crate::moves::move_obstacles::MoveObstacle::{self, Busy, Lasting};
 use crate::moves::move_obstacles::{
-    MoveKind, PlacedInstance, can_go_elsewhere, choose_move, request_elsewhere,
+    MoveKind, PlacedInstance, can_go_elsewhere, choose_move, choose_target, request_elsewhere,
 };
 use crate::moves::place_faults::{DUE, FaultCause, MoveTime, PlaceFault, find_fault};
 use crate::placement::node_choice::choose_node;
@@ -152,6 +152,7 @@ fn check_not_shared<'a>(
         return Err(Lasting(StayReason::FailsOnAllNodes(slot.clone())));
     }
     if mover.slot != slot && mover.claim.since < failing.service.changed && has_hardly_run(ctx, failing) {
+        choose_target(ctx, mover)?;
         return Err(Lasting(StayReason::HardlyRan { carrier: mover.slot.clone() }));
     }
     Ok(())

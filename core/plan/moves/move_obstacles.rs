@@ -1,6 +1,6 @@
 //! Decides whether a failing instance may leave its node and has somewhere to go, and which kind of move that takes.
 
-use quorate_model::ids::SlotId;
+use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::spec::{MoveAfter, Workload};
 use quorate_state::plan_report::{StayReason, WaitCause};
 use quorate_state::{Claim, ServiceRecord, limits};
@@ -88,6 +88,11 @@ pub(crate) fn choose_move(
         return Err(if is_own_hold { Busy } else { Lasting(StayReason::MoveWaits(hold.into())) });
     }
     let group = list_group(ctx, service);
+    if group.iter().any(|member| member.spec.is_on_every_node()) {
+        return Err(Busy);
+    }
+    // This comes first, because the other obstacles advise a move by hand.
+    let target = choose_target(ctx, mover)?;
     group.iter().try_for_each(|member| check_may_leave(ctx, member, mover, cause))?;
     let is_disk_lost = matches!(cause, Some(FaultCause::Disk(trouble)) if trouble.is_unwritable());
     let kind = match is_disk_lost {
@@ -95,7 +100,7 @@ pub(crate) fn choose_move(
         false if group.len() > 1 || service.spec.state.dir.is_some() => MoveKind::Migrate,
         false => MoveKind::Stop,
     };
-    check_target(ctx, mover, cause, kind)?;
+    check_target(ctx, mover, &target, cause, kind)?;
     Ok(kind)
 }
 
@@ -109,9 +114,6 @@ fn check_may_leave(
     let PlacedInstance { slot, claim, .. } = mover;
     let spec = &member.spec;
     let name = &spec.name;
-    if spec.is_on_every_node() {
-        return Err(Busy);
-    }
     if spec.has_primary() {
         return Err(Lasting(StayReason::HasPrimary(name.clone(), slot.clone())));
     }
@@ -129,22 +131,31 @@ fn check_may_leave(
     Ok(())
 }
 
-/// Checks that another node can take the instance, and is worth a try.
+/// The other node that would take the instance.
+pub(crate) fn choose_target(
+    ctx: &PlanContext<'_>,
+    mover: PlacedInstance<'_>,
+) -> Result<NodeId, MoveObstacle> {
+    choose_node(ctx, &request_elsewhere(ctx, mover)).map(|choice| choice.node).map_err(|refusals| {
+        let others: Vec<_> =
+            refusals.into_iter().filter(|(node, _)| *node != mover.claim.node).take(3).collect();
+        // The only node of a cluster needs no such explanation.
+        if others.is_empty() { Busy } else { Lasting(StayReason::NoOtherNode(others)) }
+    })
+}
+
+/// Checks that the instance could start on the target, and that it is worth a try.
 fn check_target(
     ctx: &PlanContext<'_>,
     mover: PlacedInstance<'_>,
+    target: &NodeId,
     cause: Option<&FaultCause<'_>>,
     kind: MoveKind,
 ) -> Result<(), MoveObstacle> {
     let PlacedInstance { slot, service, claim } = mover;
-    let target = choose_node(ctx, &request_elsewhere(ctx, mover)).map_err(|refusals| {
-        let others: Vec<_> = refusals.into_iter().filter(|(node, _)| *node != claim.node).take(3).collect();
-        // The only node of a cluster needs no such explanation.
-        if others.is_empty() { Busy } else { Lasting(StayReason::NoOtherNode(others)) }
-    })?;
     let configured = || explain_configured_address(ctx, &service.spec).map(WaitCause::Operator);
     let stray = || explain_stray_unit(ctx, service);
-    if let Some(cause) = explain_unmet(ctx, &service.spec, &target.node).or_else(configured).or_else(stray) {
+    if let Some(cause) = explain_unmet(ctx, &service.spec, target).or_else(configured).or_else(stray) {
         return Err(Lasting(StayReason::StartsNowhere(cause.into())));
     }
     // A node with any of the other faults is refused by placement, so those moves cannot go round in a circle.
@@ -158,7 +169,7 @@ fn check_target(
     let most = if kind == MoveKind::Stop { MAX_FAILED_NODES } else { MAX_FAILED_NODES_WITH_CARGO };
     if may_be_its_own_fault
         && kind != MoveKind::GiveUpLease
-        && (failed.contains(&target.node) || failed.len() >= most)
+        && (failed.contains(target) || failed.len() >= most)
     {
         return Err(Lasting(StayReason::FailedElsewhere(
             slot.clone(),

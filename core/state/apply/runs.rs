@@ -40,7 +40,11 @@ impl EntryApplier<'_> {
         let end = truncate_end(end);
         let (alike, alike_since) = count_alike(old.as_ref(), command, &node);
         let mut failing_nodes = old.as_ref().map(|old| old.failing_nodes.clone()).unwrap_or_default();
-        failing_nodes.retain(|(failing, _)| *failing != node);
+        // A failover may bring the slot back to a node that it has left. If failing there again cleared that node, it would
+        // be tried once more as a fresh one.
+        if *verdict == RunVerdict::LeavesNode || self.state.level < FeatureLevel::V0_14 {
+            failing_nodes.retain(|(failing, _)| *failing != node);
+        }
         if *verdict == RunVerdict::LeavesNode {
             failing_nodes.push((node.clone(), self.at));
             failing_nodes.drain(..failing_nodes.len().saturating_sub(limits::FAILING_NODES));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{ExitKind, ExitReason, Health, Unavailable};
 use quorate_model::spec::ExecutorKind;
 use quorate_model::units::Millis;
@@ -86,4 +87,37 @@ fn instances_that_reserve_nothing_spread_over_unequally_reserved_nodes() {
         *counts.entry(world.at(&slot.to_string())).or_default() += 1;
     }
     assert_eq!(Vec::from_iter(counts.into_values()), [10, 10, 10]);
+}
+
+#[test]
+fn a_node_on_which_an_instance_fails_again_after_its_return_is_not_tried_as_a_fresh_one() {
+    let mut world = World::of_this_release(&["n1", "n2"]);
+    world.ask(Command::RaiseLevel { to: FeatureLevel::NEWEST });
+    world.deploy("name: web\n");
+    world.settle();
+    crash(&mut world, "web/0", 5);
+    for (to, failures) in [("n1", 1), ("n2", 5)] {
+        world.ask(Command::Migrate { slot: slot("web/0"), to: Some(node(to)), parent: None });
+        world.settle();
+        crash(&mut world, "web/0", failures);
+        assert_eq!(world.at("web/0"), to);
+    }
+    assert_stays(&world, "web/0", &StayReason::FailedElsewhere(slot("web/0"), vec![node("n1")]));
+}
+
+#[test]
+fn a_move_by_hand_is_advised_only_if_another_node_can_take_the_instance() {
+    for (nodes, is_cordoned, is_advised) in
+        [(&["n1"][..], false, false), (&["n1", "n2"], true, false), (&["n1", "n2"], false, true)]
+    {
+        let mut world = World::of_this_release(nodes);
+        world.deploy("name: web\nrestart: {move_after: never}\n");
+        world.settle();
+        if is_cordoned {
+            world.ask(Command::Cordon { node: node("n2"), on: true });
+        }
+        crash(&mut world, "web/0", 9);
+        let advises_move = |cause: &WaitCause| matches!(cause, WaitCause::Operator(WaitReason::Stays { why, .. }) if matches!(**why, StayReason::NeverMoves(..)));
+        assert_eq!(world.waits("web/0").iter().any(advises_move), is_advised, "{nodes:?}");
+    }
 }
