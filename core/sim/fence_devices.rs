@@ -56,7 +56,8 @@ impl SimWorld {
                 ctx.count_event(CoverageEvent::FencesFailed);
                 if ctx.random.has_chance(50) {
                     let late = ctx.random.draw_between(500, 6_000) * 1_000;
-                    ctx.schedule_after(late, SimEvent::CutPower(SimFenceAttempt { session: 0, ..attempt }));
+                    let unwatched = SimFenceAttempt { session: 0, ..attempt };
+                    ctx.schedule_after(late, SimEvent::CutPowerLate(unwatched, ctx.now_us));
                 }
                 self.report_fence_outcome(
                     attempt,
@@ -66,8 +67,15 @@ impl SimWorld {
         }
     }
 
+    pub(super) fn cut_power_late(&mut self, attempt: SimFenceAttempt, asked_us: u64) {
+        if self.hosts[attempt.target].powered_on {
+            self.excuse_advice_after(asked_us);
+        }
+        self.cut_power(attempt);
+    }
+
     /// The target loses power, and boots again some time later.
-    pub(super) fn cut_power(&mut self, attempt: SimFenceAttempt) {
+    fn cut_power(&mut self, attempt: SimFenceAttempt) {
         let ctx = &mut self.ctx;
         ctx.count_event(CoverageEvent::Fences);
         self.hosts[attempt.target].power_off(ctx);

@@ -352,7 +352,7 @@ impl SimWorld {
                 guard::end_process(&mut self.hosts[host], ctx, serial, kind);
             }
             SimEvent::StartFence(attempt) => self.start_fence(attempt),
-            SimEvent::CutPower(attempt) => self.cut_power(attempt),
+            SimEvent::CutPowerLate(attempt, asked_us) => self.cut_power_late(attempt, asked_us),
             SimEvent::ReadPowerState(attempt) => self.read_power_state(attempt),
             SimEvent::PowerOn { host } => self.hosts[host].power_on(ctx),
             SimEvent::StartNode { host } => self.hosts[host].start_node(ctx),

@@ -232,6 +232,14 @@ impl SimWorld {
         self.advisor = Some(advisor);
     }
 
+    /// A device that acts late is a second incident, which nothing could call off when the advice was followed. The operator
+    /// reads anew. Advice that was followed before the device was asked is still judged.
+    pub(crate) fn excuse_advice_after(&mut self, asked_us: u64) {
+        if let Some(advisor) = &mut self.advisor {
+            advisor.followed.take_if(|followed| followed.since_us > asked_us);
+        }
+    }
+
     fn blame_advice(&mut self, invariant: &'static str, detail: String) {
         if self.ctx.planted_bugs.judging_invariant().is_none_or(|only| only == invariant) {
             self.record_violation(invariant, detail);

@@ -2,10 +2,15 @@
 
 use std::sync::Arc;
 
+use quorate_model::ids::OperationId;
+use quorate_state::Act;
+
 use super::{harm, trouble};
 use crate::faults::SimFault;
+use crate::host::messages::SimFenceAttempt;
 use crate::planted_bugs::BugKind;
 use crate::script::{ClusterShape, Script};
+use crate::world::SimWorld;
 use crate::{CoverageEvent, PlantedBugs, SimOptions, run};
 
 /// Three hosts with one service, which have no fault before the operator goes on call.
@@ -56,4 +61,41 @@ fn a_node_that_was_cloned_and_then_left_behind_is_not_advised_to_rejoin_in_vain(
         recoveries += outcome.counts.get(&CoverageEvent::AdviceToRecover).unwrap_or(&0);
     }
     assert!(recoveries > 0);
+}
+
+/// Runs a world until its operator on call has brought a host back. Returns that host too.
+fn run_until_brought_back(seed: u64) -> Option<(SimWorld, usize)> {
+    let mut world = SimWorld::new(seed, &build_options("vital", PlantedBugs::default()));
+    while world.is_running() {
+        world.run_next_event();
+        let followed = world.advisor.as_ref()?.followed.as_ref();
+        if let Some(Act::BringBack(node)) = followed.map(|it| &it.piece.act) {
+            let host = world.ctx.host_by_name(node)?;
+            return Some((world, host));
+        }
+    }
+    None
+}
+
+#[test]
+fn a_late_power_cut_excuses_only_the_advice_that_was_followed_after_its_device_was_asked() {
+    let (world, target) = (1..100).find_map(run_until_brought_back).unwrap();
+    let find_breach = |asked_us: u64| {
+        let mut world = world.clone();
+        let attempt = SimFenceAttempt {
+            by: 0,
+            session: 0,
+            target,
+            operation: OperationId(1),
+            attempt: 1,
+            quorate: true,
+        };
+        world.cut_power_late(attempt, asked_us);
+        while world.is_running() {
+            world.run_next_event();
+        }
+        world.violation().map(|found| found.invariant.to_string())
+    };
+    assert_eq!(find_breach(world.ctx.now_us - 1), None);
+    assert_eq!(find_breach(world.ctx.now_us + 1).as_deref(), Some(trouble::INVARIANT));
 }

@@ -23,9 +23,9 @@ pub(super) enum Progress {
 
 #[derive(Clone)]
 pub(super) struct FollowedAdvice {
-    piece: PieceOfAdvice,
+    pub(super) piece: PieceOfAdvice,
     request: Option<usize>,
-    since_us: u64,
+    pub(super) since_us: u64,
     /// The record of the data that the act is about, as it was before, and whether they were reverted.
     data: Option<(SlotData, bool)>,
 }

@@ -230,8 +230,8 @@ pub(crate) enum SimEvent {
     },
     /// The fence program runs.
     StartFence(SimFenceAttempt),
-    /// The fence device acts.
-    CutPower(SimFenceAttempt),
+    /// The fence device acts on an attempt that it got at this time, and that has timed out since.
+    CutPowerLate(SimFenceAttempt, u64),
     /// The fence program reads the result back.
     ReadPowerState(SimFenceAttempt),
     PowerOn {
