@@ -114,7 +114,7 @@ impl<'a> Catalogue<'a> {
         let raft = &observed.raft;
         let terms = &state.cluster.settings.terms;
         let max_silence = terms.suspect_after() + observed.reach.timer_delay;
-        let is_only_voter = raft.leading && raft.voters.len() == 1;
+        let is_only_voter = raft.leading && state.is_leader_only_voter(raft);
         let ack_age = if is_only_voter { Some(Millis(0)) } else { raft.quorum_ack_age };
         let is_acknowledged = ack_age
             .is_some_and(|age| age <= max_silence + Millis(state.cluster.settings.raft.election_max.0 * 3));

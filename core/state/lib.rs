@@ -108,7 +108,7 @@ pub use part::PartSource;
 pub use part_update::PartUpdate;
 pub use plain_texts::name_earlier_secret;
 pub use prerequisites::Prerequisite;
-pub use quorate_model::access::SecretPhase;
+use quorate_model::access::SecretPhase;
 use quorate_model::asset::{AssetVersion, ConfigBody, Package};
 use quorate_model::backup::BackupStatus;
 pub use quorate_model::evidence::{Evidence, NodeProof};
@@ -120,6 +120,7 @@ use quorate_model::ids::{
 };
 use quorate_model::job::{JobRun, RunKey};
 use quorate_model::level::FeatureLevel;
+pub use quorate_model::observation::RaftObserved;
 use quorate_model::observation::{ExitKind, InstancePhase};
 use quorate_model::patience::IsolationDefault;
 use quorate_model::session::{SessionId, SessionRecord};
@@ -446,6 +447,14 @@ impl State {
 
     pub fn node_by_raft_id(&self, raft_id: RaftId) -> Option<(&NodeId, &NodeRecord)> {
         self.nodes.iter().find(|(_, record)| record.raft_id == raft_id)
+    }
+
+    /// True if the leader is a quorum by itself. One that hands the only vote to another node is not, although it still leads.
+    pub fn is_leader_only_voter(&self, raft: &RaftObserved) -> bool {
+        let is_leader = |id: &RaftId| {
+            self.node_by_raft_id(*id).is_none_or(|(node, _)| raft.leader.as_ref() == Some(node))
+        };
+        raft.voters.len() == 1 && raft.voters.iter().all(is_leader)
     }
 
     /// Equal for equal States, kept up to date by every change.

@@ -376,7 +376,7 @@ impl<'a> ViewContext<'a> {
         } else {
             max_ack_age + settings.terms.heartbeat + settings.terms.heartbeat
         };
-        let alone = raft.voters.len() == 1;
+        let alone = self.state.is_leader_only_voter(raft);
         let acknowledged = alone || raft.quorum_ack_age.is_some_and(|age| age <= max_ack_age);
         let heard = raft.leading || (raft.leader.is_some() && self.input.waiting_age <= self.lease_span());
         acknowledged && heard && !raft.is_catching_up

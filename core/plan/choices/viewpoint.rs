@@ -123,7 +123,8 @@ fn has_quorum(state: &State, observed: &Observed, verdicts: &Verdicts) -> bool {
     // A follower learns the age only with heartbeats.
     let delay = if raft.leading { Millis(0) } else { settings.terms.heartbeat + settings.terms.heartbeat };
     let max_age = Millis(settings.raft.election_max.0 * 3) + delay;
-    let is_acknowledged = raft.voters.len() == 1 || raft.quorum_ack_age.is_some_and(|age| age <= max_age);
+    let is_acknowledged =
+        state.is_leader_only_voter(raft) || raft.quorum_ack_age.is_some_and(|age| age <= max_age);
     let leader_verdict = raft.leader.as_ref().and_then(|leader| verdicts.nodes.get(leader));
     is_acknowledged && !raft.is_catching_up && leader_verdict == Some(&NodeVerdict::Alive)
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::names::{NameMap, Translations};
 use quorate_model::observation::Health;
+use quorate_model::units::Millis;
 use quorate_reconcile::names::{TranslatingHost, find_proxy_target, map_names};
 use quorate_state::catalogue::Catalogue;
 use quorate_state::command::Command;
@@ -100,4 +101,14 @@ fn an_unhealthy_instance_keeps_its_connections_and_gets_no_new_ones() {
     assert_eq!(count(&world), (0, 2));
     world.settle();
     assert_eq!(count(&world), (0, 0));
+}
+
+#[test]
+fn a_leader_that_has_handed_over_the_only_vote_is_stale_without_the_new_voter() {
+    let mut world = named_world();
+    world.observed.raft.quorum_ack_age = Some(Millis(60_000));
+    for (voter, is_stale) in [("n1", false), ("n2", true)] {
+        world.observed.raft.voters = [world.raft_id(voter)].into();
+        assert_eq!(Catalogue::new(&world.state, &world.observed).is_stale(), is_stale);
+    }
 }
