@@ -111,6 +111,11 @@ impl State {
         listed.map_or_else(bound, |(_, moment)| moment)
     }
 
+    /// The time by which lists name this backup. It enters State, so it must not change for logs of earlier releases.
+    pub(crate) fn name_backup_time(&self, slot: &SlotId, backup: &DataBackup) -> WallMs {
+        self.find_reported_moment(slot, backup).map_or(backup.at, DataMoment::round_end)
+    }
+
     pub fn find_reported_moment(&self, slot: &SlotId, backup: &DataBackup) -> Option<DataMoment> {
         self.backup_moments.get(slot)?.get(&backup.id).copied()
     }

@@ -194,7 +194,8 @@ impl EntryApplier<'_> {
     /// Comes right before a generation becomes the newest. It will be written to, so it needs backups again.
     pub(super) fn resume_backups(&mut self, slot: &SlotId, generation: Token) {
         let at = self.at;
-        let restored = self.state.find_restored_backup(slot, generation).map(|backup| backup.at);
+        let restored = self.state.find_restored_backup(slot, generation);
+        let restored = restored.map(|backup| self.state.name_backup_time(slot, backup));
         let replaced = self.state.data_home(slot).map(|home| home.generation).zip(restored);
         if replaced.is_some() {
             self.state.data_backups.update(slot, |record| record.replaced = replaced);

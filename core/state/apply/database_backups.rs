@@ -163,7 +163,7 @@ impl EntryApplier<'_> {
         }
         let token = self.state.current_token();
         let restored = self.state.find_database_backups(name).and_then(|record| record.restored.as_ref());
-        let backup_at = restored.map(|(_, backup)| backup.at);
+        let backup_at = restored.map(|(_, backup)| self.state.name_backup_time(&name.first_slot(), backup));
         for member in self.list_members(name) {
             let mut record = self.state.data_backups.get(&member).cloned().unwrap_or_default();
             record.replaced = self.state.data_home(&member).map(|home| home.generation).zip(backup_at);

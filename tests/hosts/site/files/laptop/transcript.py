@@ -8,6 +8,8 @@ TOKEN = r"\bq[12]/\S{20,}"
 MASKS = {
     TOKEN: "TOKEN",
     r"\d{4}-\d\d-\d\d[T ][\d:]{8}Z|(?<= )\d+:\d\d\b": "TIME",
+    # A backup that took more than two seconds is named by its start and its end.
+    "TIME to TIME": "TIME",
     r"\b[0-9a-f]{8,}\b|(?<=\[quorate )[0-9a-f]{6}": "ID",
     r"\b(revision|operation|incident|pid|has failed) \d+": r"\1 NUMBER",
     r"\b\d+(\.\d+)? ?(ms|s|min|m|h)( ?\d+ ?(s|min|m))?\b": "DURATION",
