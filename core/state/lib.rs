@@ -108,7 +108,7 @@ pub use part::PartSource;
 pub use part_update::PartUpdate;
 pub use plain_texts::name_earlier_secret;
 pub use prerequisites::Prerequisite;
-use quorate_model::access::SecretPhase;
+pub use quorate_model::access::SecretPhase;
 use quorate_model::asset::{AssetVersion, ConfigBody, Package};
 use quorate_model::backup::BackupStatus;
 pub use quorate_model::evidence::{Evidence, NodeProof};
