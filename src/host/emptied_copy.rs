@@ -222,6 +222,9 @@ mod tests {
     use crate::instance_folder::InstanceOwner;
     use crate::slot_folders::SlotFolders;
 
+    /// Takes a file of the saved copy, and the folder of the standby.
+    type LaterChange = fn(&Path, &Path);
+
     fn write(path: PathBuf, text: &str) {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
@@ -248,7 +251,7 @@ mod tests {
 
     #[test]
     fn a_copy_of_an_earlier_release_is_offered_only_if_nothing_has_written_to_it_or_still_could() {
-        let cases: [(fn(&Path, &Path), bool); 5] = [
+        let cases: [(LaterChange, bool); 5] = [
             (|_, _| (), true),
             (|table, _| set_time(table, SystemTime::now() + Duration::from_secs(86_400)), true),
             (|table, standby| fs::hard_link(table, standby.join("table")).unwrap(), false),

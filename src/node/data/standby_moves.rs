@@ -186,7 +186,7 @@ fn receive_last_pass(
         progress(counted.sent, counted.most());
         Ok(StandbyAnswer::Piece(piece))
     })?;
-    keep_emptied(context, slot, &standby.store, &mut update)?;
+    keep_emptied(context, slot, &standby.store, &update)?;
     update.commit(StandbyRecord { bytes, ..asked.clone() }, check_wanted)?;
     Ok(digest)
 }
