@@ -119,9 +119,20 @@ impl State {
     /// The version that runs now, with the mounts that a rollback to `wanted` may keep. Data that have passed to this service
     /// go back to their earlier writer, because no file has asked for both.
     fn find_keepable_mounts(&self, name: &ServiceName, wanted: &ReleaseMembers) -> Option<ServiceSpec> {
-        let find_running =
-            |name: &ServiceName| self.list_started_specs(&self.services.get(name)?.spec).first().copied();
-        let running = find_running(name)?;
+        Some(self.drop_returning_mounts(self.find_running_spec(name)?, name, wanted))
+    }
+
+    pub(crate) fn find_running_spec(&self, name: &ServiceName) -> Option<&ServiceSpec> {
+        self.list_started_specs(&self.services.get(name)?.spec).first().copied()
+    }
+
+    /// `running` without the data that belong to another service of `wanted` than the one with this name.
+    pub(crate) fn drop_returning_mounts(
+        &self,
+        running: &ServiceSpec,
+        name: &ServiceName,
+        wanted: &ReleaseMembers,
+    ) -> ServiceSpec {
         let mut kept = running.clone();
         for other in wanted.values().map(|member| &member.spec).filter(|it| it.name != *name) {
             let is_asked =
@@ -129,15 +140,15 @@ impl State {
             let was_asked = wanted.get(name).is_some_and(|own| own.spec.find_shared_data(other).is_some());
             if self.level >= FeatureLevel::V0_14
                 && !was_asked
-                && !find_running(&other.name).is_some_and(is_asked)
+                && !self.find_running_spec(&other.name).is_some_and(is_asked)
             {
                 kept.drop_shared_mounts(other);
             }
         }
-        Some(kept)
+        kept
     }
 
-    /// A rollback changes no data, so a path keeps the volume that a later release has given it.
+    /// Below level 16, a path keeps the volume that a later release has given it only if it had none.
     pub(crate) fn keep_later_volumes(&self, members: &mut ReleaseMembers) {
         let mut kept = Vec::new();
         let wanted = members.clone();

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_model::ids::{GroupName, ServiceName};
+use quorate_model::level::FeatureLevel;
+use quorate_model::mounts::KeptMount;
 use quorate_model::spec::ServiceSpec;
 
 use crate::{CandidateRelease, Rejection, ReleaseFate, ReleaseMember, ReleaseMembers, RollbackValues, State};
@@ -17,6 +19,8 @@ pub struct ProjectRollback {
     pub removed: BTreeSet<ServiceName>,
     /// Those that stay although the earlier release did not have them, each with a service that requires it.
     pub still_required: BTreeMap<ServiceName, ServiceName>,
+    /// The mounts of later releases that stay, because they have the newest data.
+    pub kept: Vec<KeptMount>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +69,7 @@ impl State {
             return if candidate.earlier.is_empty() {
                 Err(has_none())
             } else {
-                Ok(self.plan_way_back(candidate))
+                self.plan_way_back(candidate)
             };
         }
         let (newest, _) = self.releases_of(project).next().ok_or_else(has_none)?;
@@ -78,6 +82,7 @@ impl State {
                     members: ReleaseMembers::new(),
                     removed: BTreeSet::new(),
                     still_required: BTreeMap::new(),
+                    kept: Vec::new(),
                 });
             }
             None if release.restores.is_some() => {
@@ -103,14 +108,27 @@ impl State {
                 member.spec = self.keep_secrets(project, &member.spec, wanted.at);
             }
         }
-        self.keep_later_volumes(&mut members);
-        self.keep_later_outside_mounts(&mut members);
+        let kept = if self.level >= FeatureLevel::V0_14 {
+            let later = self
+                .releases_of(project)
+                .filter(|(other, it)| *other > number && it.fate == ReleaseFate::Done);
+            let mut later = Vec::from_iter(later.map(|(_, release)| &release.members));
+            later.reverse();
+            self.keep_newest_mounts(&mut members, &later, true)?
+        } else {
+            self.keep_later_volumes(&mut members);
+            self.keep_later_outside_mounts(&mut members);
+            Vec::new()
+        };
         let present = release.members.keys().chain(candidate.into_iter().flat_map(|it| it.changes.keys()));
         // A service that a later release has left out may have been stopped for the one that took its volume.
         let is_resumed = |name: &ServiceName| {
             !release.members.contains_key(name) || candidate.is_some_and(|it| it.displaced.contains(name))
         };
-        Ok(self.compare_with(RollbackKind::Restore(number), members, present, is_resumed))
+        Ok(ProjectRollback {
+            kept,
+            ..self.compare_with(RollbackKind::Restore(number), members, present, is_resumed)
+        })
     }
 
     /// The project that `rollout undo` of this service rolls back, because its last deploy brought the newest version.
@@ -124,7 +142,7 @@ impl State {
         (newest.fate == ReleaseFate::Done && newest.at == deployed.at).then_some(project)
     }
 
-    pub(crate) fn plan_way_back(&self, candidate: &CandidateRelease) -> ProjectRollback {
+    pub(crate) fn plan_way_back(&self, candidate: &CandidateRelease) -> Result<ProjectRollback, Rejection> {
         let mut members = candidate.earlier.clone();
         // What an operator has deleted meanwhile stays deleted, unless the others cannot do without it.
         let exists = |name: &ServiceName| self.services.get(name).is_some_and(|service| !service.deleting);
@@ -137,7 +155,13 @@ impl State {
         }
         members.retain(|name, _| needed.contains(name));
         let kind = RollbackKind::GiveUp(candidate.number);
-        self.compare_with(kind, members, candidate.changes.keys(), |name| candidate.displaced.contains(name))
+        let kept = if self.level >= FeatureLevel::V0_14 {
+            self.keep_newest_mounts(&mut members, &[], false)?
+        } else {
+            Vec::new()
+        };
+        let is_resumed = |name: &ServiceName| candidate.displaced.contains(name);
+        Ok(ProjectRollback { kept, ..self.compare_with(kind, members, candidate.changes.keys(), is_resumed) })
     }
 
     fn compare_with<'a>(
@@ -164,7 +188,7 @@ impl State {
                 now.spec != *spec || now.deleting || ((now.stopped || comes_back) && is_resumed(name))
             })
         });
-        ProjectRollback { kind, members, removed, still_required }
+        ProjectRollback { kind, members, removed, still_required, kept: Vec::new() }
     }
 
     /// One of `removed`, and a service that would require it after the return to `members`.

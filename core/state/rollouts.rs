@@ -12,6 +12,7 @@ use quorate_model::event_kinds::DeployCause;
 use quorate_model::group::GroupRules;
 use quorate_model::ids::{OperationId, ServiceName, SlotId, Version};
 use quorate_model::level::FeatureLevel;
+use quorate_model::mounts::KeptMount;
 use quorate_model::spec::ServiceSpec;
 
 use super::{
@@ -19,6 +20,16 @@ use super::{
     slot_range,
 };
 use crate::command::RunVerdict;
+
+/// What the rollback of a single service deploys.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceRollback {
+    pub spec: Arc<ServiceSpec>,
+    /// The version that returns.
+    pub version: Version,
+    /// The mounts of later versions that stay, because they have the newest data.
+    pub kept: Vec<KeptMount>,
+}
 
 impl State {
     pub fn running_rollout(&self, name: &ServiceName) -> Option<OperationId> {
@@ -122,7 +133,7 @@ impl State {
     }
 
     /// True if the rollout of this version failed or was rolled back, as far as that is remembered.
-    fn was_given_up(&self, name: &ServiceName, version: Version) -> bool {
+    pub(crate) fn was_given_up(&self, name: &ServiceName, version: Version) -> bool {
         self.operations.values().any(|operation| {
             let OperationKind::Rollout(rollout) = &operation.kind else { return false };
             let result = operation.ended.as_ref().map(|end| &end.result);
@@ -140,6 +151,15 @@ impl State {
         name: &ServiceName,
         to: Option<Version>,
     ) -> Result<Arc<ServiceSpec>, Rejection> {
+        Ok(self.plan_service_rollback(name, to)?.spec)
+    }
+
+    /// Like [`Self::spec_for_rollback`], with the version that returns and the mounts that stay.
+    pub fn plan_service_rollback(
+        &self,
+        name: &ServiceName,
+        to: Option<Version>,
+    ) -> Result<ServiceRollback, Rejection> {
         let service = self
             .services
             .get(name)
@@ -168,7 +188,7 @@ impl State {
         })?;
         let earlier = service.spec.rolled_back_to(&found.spec);
         if self.level < FeatureLevel::V0_12 {
-            return Ok(Arc::new(earlier));
+            return Ok(ServiceRollback { spec: Arc::new(earlier), version: found.version, kept: Vec::new() });
         }
         let mut protected = service.spec.protect_data_of(earlier);
         // Going further back instead would start an older program than the operator expects.
@@ -180,10 +200,15 @@ impl State {
                 remedy: "deploy a file to change the protection, or name an earlier version by --to".into(),
             });
         }
+        let kept = if self.level >= FeatureLevel::V0_14 {
+            self.keep_newest_own_mounts(service, found.version, &mut protected)?
+        } else {
+            Vec::new()
+        };
         // A host that another service has taken over stays with that service.
         for (route, _) in self.list_contested_routes(&protected) {
             quorate_model::routes::remove_route(&mut protected.labels, &route);
         }
-        Ok(Arc::new(protected))
+        Ok(ServiceRollback { spec: Arc::new(protected), version: found.version, kept })
     }
 }

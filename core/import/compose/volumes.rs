@@ -1,7 +1,7 @@
 //! A volume as one service of a project mounts it.
 
 use quorate_model::document::{Field, YamlValue, yaml_text};
-use quorate_model::mounts::EMPTY_LABEL;
+use quorate_model::mounts::{EMPTY_LABEL, MOVED_LABEL};
 
 use super::extension_keys::EXTENSION;
 use super::keys::read_text;
@@ -61,6 +61,9 @@ impl<'a> ComposeProject<'a> {
 
     /// Writes the paths of a service that may start without their data, and those whose data are known to be there.
     pub(super) fn write_empty_paths(&self, service: &str, continued: Vec<String>, draft: &mut ServiceDraft) {
+        if !continued.is_empty() {
+            draft.set(&format!("labels.{MOVED_LABEL}"), yaml_text(continued.join(":")), draft.origin());
+        }
         let own = self.extension.find_own(service, "empty");
         let Some(field) = own.or_else(|| self.extension.top.get("empty")) else {
             if !continued.is_empty() {

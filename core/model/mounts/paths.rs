@@ -4,11 +4,15 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use crate::ids::ServiceName;
+use crate::own_folders::{is_named_like_socket, is_whole_host_folder};
 use crate::spec::{ServiceSpec, Volume, Workload};
 use crate::stack_volumes::{MountPoint, VolumeLedger, name_image_path};
 
 /// Lists the paths of a container that may start without their data, separated by colons.
 pub const EMPTY_LABEL: &str = "quorate/empty";
+
+/// Lists the paths whose folder of the host a deploy has found under a new name, so that the earlier name is of no use.
+pub const MOVED_LABEL: &str = "quorate/moved";
 
 /// These have sockets, devices and settings of the host, and no data of a container.
 const SYSTEM_FOLDERS: [&str; 6] = ["/dev", "/etc", "/proc", "/run", "/sys", "/var/run"];
@@ -21,6 +25,38 @@ pub enum Storage {
     Host(PathBuf),
     External(String),
     Memory,
+}
+
+impl Storage {
+    /// The name of the volume, or the path on the host.
+    pub fn name(&self) -> String {
+        match self {
+            Self::Volume(name) | Self::External(name) => name.clone(),
+            Self::Host(source) => source.display().to_string(),
+            Self::Memory => "memory".to_owned(),
+        }
+    }
+
+    /// True if a mount of `outer` reaches all of this.
+    pub fn lies_in(&self, outer: &Self) -> bool {
+        match (self, outer) {
+            (Self::Host(own), Self::Host(outer)) => {
+                own == outer || (own.starts_with(outer) && !is_whole_host_folder(&outer.to_string_lossy()))
+            }
+            _ => self == outer && *self != Self::Memory,
+        }
+    }
+}
+
+impl fmt::Display for Storage {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Volume(name) => write!(formatter, "the volume {name}"),
+            Self::Host(source) => write!(formatter, "{} on its host", source.display()),
+            Self::External(name) => write!(formatter, "the external volume {name}"),
+            Self::Memory => formatter.write_str("memory"),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +78,12 @@ impl PathMount {
 
     pub fn is_at(&self, path: &str) -> bool {
         Path::new(&self.path) == Path::new(path)
+    }
+
+    /// Where the files at this path are, which has to lie in the mount.
+    pub fn locate(&self, path: &str) -> Storage {
+        let inner = self.locate_on_host(path).filter(|_| !self.is_at(path));
+        inner.map_or_else(|| self.storage.clone(), Storage::Host)
     }
 
     /// The folder of the host that the container sees at this path.
@@ -110,8 +152,29 @@ pub(super) fn is_copied_folder(volume: &Volume) -> bool {
 impl ServiceSpec {
     /// True if the file lets this path start without the data that it had.
     pub fn may_start_empty_at(&self, path: &str) -> bool {
-        let mut listed = self.labels.get(EMPTY_LABEL).into_iter().flat_map(|paths| paths.split(':'));
+        self.is_listed_in(EMPTY_LABEL, path)
+    }
+
+    pub(super) fn has_moved_data_at(&self, path: &str) -> bool {
+        self.is_listed_in(MOVED_LABEL, path)
+    }
+
+    fn is_listed_in(&self, label: &str, path: &str) -> bool {
+        let mut listed = self.labels.get(label).into_iter().flat_map(|paths| paths.split(':'));
         listed.any(|above| above.starts_with('/') && Path::new(path).starts_with(above))
+    }
+
+    /// The paths of a container that its file gives writable data, each with their place.
+    pub fn list_data_mounts(&self) -> Vec<(String, Storage)> {
+        let mounts = list_mounts(self).into_iter().filter(PathMount::may_have_data);
+        let with_data = mounts.filter(|mount| !is_named_like_socket(&mount.storage.name()));
+        with_data.map(|mount| (mount.path, mount.storage)).collect()
+    }
+
+    /// True if the container mounts all of this place, even if only for reading.
+    pub fn reaches(&self, storage: &Storage) -> bool {
+        list_mounts(self).iter().any(|mount| storage.lies_in(&mount.storage))
+            || matches!(storage, Storage::Volume(name) if self.uses_stack_volume(name))
     }
 }
 
@@ -158,13 +221,7 @@ impl EmptiedPath {
     }
 
     pub fn describe(&self) -> String {
-        let Self { service, path, left_in, cause } = self;
-        let place = match left_in {
-            Storage::Volume(name) => format!("the volume {name}"),
-            Storage::Host(source) => format!("{} on its host", source.display()),
-            Storage::External(name) => format!("the external volume {name}"),
-            Storage::Memory => "memory".to_owned(),
-        };
+        let Self { service, path, left_in: place, cause } = self;
         match cause {
             EmptyingCause::OtherMount => {
                 format!("{service} would start without the data of {path}, which are in {place}")

@@ -1,4 +1,4 @@
-//! Lets an earlier release run on the volumes and folders in which its paths have their data now.
+//! The mounts that a rollback keeps below level 16, by which stored logs are replayed. `newest` has the rule from then on.
 
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ pub fn keep_outside_mounts(
     !kept.is_empty()
 }
 
-fn clear_path<'a>(spec: &'a mut ServiceSpec, path: &str) -> &'a mut ContainerOptions {
+pub(super) fn clear_path<'a>(spec: &'a mut ServiceSpec, path: &str) -> &'a mut ContainerOptions {
     if let Workload::Container(container) = &mut spec.workload {
         container.mounts.retain(|mount| mount.target != path);
     }

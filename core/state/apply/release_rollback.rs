@@ -82,7 +82,7 @@ impl EntryApplier<'_> {
         self.all_or_nothing(|entry, before| {
             let Some(candidate) = entry.state.candidates.remove(project) else { return Ok(Reply::Unchanged) };
             entry.state.release_trials.remove(project);
-            let rollback = before.plan_way_back(&candidate);
+            let rollback = before.plan_way_back(&candidate)?;
             entry.forget_unused_mounts(&candidate);
             // These may have a host or an address that a restored service takes back.
             entry.delete_members(rollback.removed.clone());

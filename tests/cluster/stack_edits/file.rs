@@ -130,8 +130,23 @@ impl ComposeFile {
         self.version += 1;
     }
 
+    /// The earlier file as a rollback runs it: each of its paths keeps the folder that it has now.
     pub fn return_to(&mut self, earlier: Self) {
+        let later = self.list_places();
         *self = Self { last_number: self.last_number, ..earlier };
+        for place in self.list_places() {
+            let Some(now) = later.iter().find(|it| it.key() == place.key() && it.folder != place.folder)
+            else {
+                continue;
+            };
+            let index =
+                self.volumes.iter().position(|volume| *volume.folder() == now.folder).unwrap_or_else(|| {
+                    let new = self.add_volume();
+                    self.volumes[new].was = Some(now.folder.clone());
+                    new
+                });
+            *self.name_volume(&place) = index;
+        }
     }
 
     /// The volume at this place, which gets a name if it has none.

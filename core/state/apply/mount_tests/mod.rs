@@ -11,6 +11,8 @@ use quorate_model::stack_volumes::FoundVolumes;
 use super::testkit::{Cluster, service};
 use crate::command::{Command, DataChange, ReleaseOrder, ReleaseStep};
 
+mod newest;
+
 const NAMED: &str = "volumes: ['rows:/data']";
 const ANONYMOUS: &str = "volumes: ['db-data:/data']";
 const FOLDER: &str = "mounts: ['/srv/a:/data']";
@@ -75,8 +77,12 @@ struct Project {
 
 impl Project {
     fn start(first: File) -> Self {
+        Self::start_at(FeatureLevel::V0_13, first)
+    }
+
+    fn start_at(level: FeatureLevel, first: File) -> Self {
         let mut cluster = Cluster::of(&["n1"]);
-        cluster.ok(Command::RaiseLevel { to: FeatureLevel::V0_13 });
+        cluster.ok(Command::RaiseLevel { to: level });
         cluster.ok(Command::DeployServices { specs: first.list_specs(1) });
         let mut project = Self { cluster, first, found: FoundVolumes::new() };
         project.fill(first);
