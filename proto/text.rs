@@ -2,6 +2,7 @@
 
 use quorate_model::units::Millis;
 
+use crate::error::{ApiError, ErrorCode};
 use crate::{FieldChange, PlanResponse, PlanStep};
 
 impl FieldChange {
@@ -40,6 +41,17 @@ impl PlanResponse {
             "if nothing fails, it takes at most {}{copying}",
             Millis(self.worst_case_ms?.next_multiple_of(unit))
         ))
+    }
+}
+
+impl ApiError {
+    /// A node's refusal of a restore, which a dry run reports just as the command does.
+    pub fn restore_refused(instance: &str, why: &str, is_backup_unknown: bool) -> Self {
+        Self::new(
+            if is_backup_unknown { ErrorCode::NotFound } else { ErrorCode::Rejected },
+            format!("{instance} is not restored, and keeps its data: {why}"),
+            format!("see `quorate state {instance}`"),
+        )
     }
 }
 

@@ -1,7 +1,8 @@
 //! Tries an operator's command on a copy of State, so that a plan describes the change that the command really makes.
 
-use quorate_model::data_backup::{BackupId, DataBackup, WantedBackup};
+use quorate_model::data_backup::{BackupId, WantedBackup};
 use quorate_model::ids::{NodeId, Revision, SlotId};
+use quorate_model::moment::DataMoment;
 use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
 
@@ -12,10 +13,7 @@ use crate::{Rejection, State};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundBackup {
     pub id: BackupId,
-    /// It has every write that was acknowledged before this time.
-    pub earliest: WallMs,
-    /// It has no write that began after this time. `None` if its maker did not record that.
-    pub latest: Option<WallMs>,
+    pub moment: DataMoment,
     /// The folders of the host that it lacks, which stay as they are.
     pub lacking_folders: Vec<String>,
 }
@@ -40,10 +38,6 @@ impl State {
     pub fn find_wanted_backup(&self, slot: &SlotId) -> Option<WantedBackup> {
         let requested = self.find_open_restore(&self.find_backup_slot(slot)).map(|request| request.wanted);
         requested.or_else(|| self.find_chosen_backup(self.find_chosen_seed(&slot.service).unwrap_or(slot)))
-    }
-
-    pub fn describe_found_backup(&self, _slot: &SlotId, backup: &DataBackup) -> FoundBackup {
-        FoundBackup { id: backup.id, earliest: backup.at, latest: None, lacking_folders: Vec::new() }
     }
 
     /// The slot under which the backups of this one are recorded.

@@ -25,6 +25,7 @@ mod sites;
 mod tests;
 mod totals;
 mod trouble;
+pub mod way_back;
 mod why;
 mod wording;
 

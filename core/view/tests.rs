@@ -27,6 +27,7 @@ mod site_traffic;
 mod split;
 mod topics;
 mod traffic;
+mod way_back;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -63,7 +63,7 @@ pub(super) async fn submit_change(node_api: &dyn NodeApi, mut change: Change) ->
     }
     let notes = match &command {
         Command::Scale { service, replicas } => node_api.applied_state().notes_on_scaling(service, *replicas),
-        _ => Vec::new(),
+        _ => crate::way_back::describe_write(node_api, &node_api.applied_state(), &command).await?,
     };
     let mut response = write::submit_for_response(node_api, change.options_mut().take(), command).await?;
     response.get_mut().notes.extend(notes);
@@ -74,7 +74,8 @@ async fn roll_back(node_api: &dyn NodeApi, request: &mut RollBackServiceRequest)
     let state = node_api.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
     let command = rollouts::rollback_command(&state, request)?;
     let mut changes = rollouts::list_spec_changes(&state, &command);
-    let mut notes = Vec::from_iter(rollouts::note_on_rollback(&state, &command));
+    let mut notes = crate::way_back::describe_write(node_api, &state, &command).await?;
+    notes.extend(rollouts::note_on_rollback(&state, &command));
     notes.extend(crate::rollback_notes::note_on_values(node_api, &state, &command).await);
     let options = write::bind_to_state(request.options.take(), &state);
     let answer = write::submit_command(node_api, Some(options), command).await?;

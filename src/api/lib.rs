@@ -49,6 +49,7 @@ mod successor_wait;
 mod trace_notes;
 mod trends;
 mod views;
+mod way_back;
 mod what_if;
 mod write;
 

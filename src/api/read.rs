@@ -315,6 +315,7 @@ pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
     });
     proto::PlanResponse {
         keeps_config: false,
+        way_back: None,
         revision: revision.0,
         changes: Vec::new(),
         actions,

@@ -113,13 +113,13 @@ pub(super) fn list_spec_changes(state: &State, command: &Command) -> Vec<FieldCh
     }
 }
 
-/// Says which release the rollback of a project leads to.
+/// Says what the plan of a way back does not: what is given up, and why the rollback of a project changes less than usual.
 pub(super) fn note_on_rollback(state: &State, command: &Command) -> Option<String> {
     let (project, rollback) = plan_project_rollback(state, command, choose_values(command))?;
     let (current, _) = state.current_release(&project)?;
     let outcome = match rollback.kind {
         RollbackKind::GiveUp(number) => {
-            format!("{project} gives up release {number}, and returns to release {current}")
+            Some(format!("{project} gives up release {number}, and returns to release {current}"))
         }
         RollbackKind::Restore(number) if rollback.members.is_empty() && rollback.removed.is_empty() => {
             let differs = |earlier: &u64| {
@@ -133,20 +133,18 @@ pub(super) fn note_on_rollback(state: &State, command: &Command) -> Option<Strin
                 .find(differs);
             let advice =
                 other.map(|other| format!("; to return to the code before it, roll back with --to {other}"));
-            format!("{project} runs the code of release {number} already{}", advice.unwrap_or_default())
+            Some(format!("{project} runs the code of release {number} already{}", advice.unwrap_or_default()))
         }
-        RollbackKind::Restore(number) => {
-            format!("{project} returns to release {number}; no step runs, and no data change")
-        }
-        RollbackKind::AlreadyBack(number) => format!(
+        RollbackKind::Restore(_) => None,
+        RollbackKind::AlreadyBack(number) => Some(format!(
             "release {number} was taken back already, so {project} stays at release {current}; to go further back, name a release with --to"
-        ),
+        )),
     };
     let staying = rollback
         .still_required
         .iter()
         .map(|(name, dependant)| format!("{name} is not deleted, because {dependant} requires it"));
-    Some(Vec::from_iter([outcome].into_iter().chain(staying)).join("; "))
+    Some(Vec::from_iter(outcome.into_iter().chain(staying)).join("; ")).filter(|note| !note.is_empty())
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use crate::ports::{InstanceLogSelection, NodeApi};
 use crate::release_orders::DeployTerms;
 use crate::stream_limit::StreamLimit;
 use crate::write::WriteResult;
-use crate::{deploy, operator_access, read, rollouts, run_logs, write};
+use crate::{deploy, operator_access, read, rollouts, run_logs, way_back, write};
 
 pub(super) struct ServicesApi(pub(super) Arc<dyn NodeApi>, pub(super) StreamLimit);
 
@@ -37,6 +37,10 @@ impl ServicesApi {
     /// Previews commands, and returns the same error as the real write if they would be rejected.
     async fn preview_commands(&self, commands: Vec<Command>) -> Result<Preview, ApiError> {
         operator_access::check_commands(&*self.0, &commands).await?;
+        self.preview_allowed_commands(commands).await
+    }
+
+    async fn preview_allowed_commands(&self, commands: Vec<Command>) -> Result<Preview, ApiError> {
         let preview = self.0.preview_commands(commands, true).await?;
         match &preview.rejected {
             Some(rejection) => Err(write::rejection_error(rejection, preview.revision)),
@@ -93,8 +97,13 @@ impl ServiceService for ServicesApi {
         for command in &commands {
             notes.extend(crate::rollback_notes::note_on_values(&*self.0, &state, command).await);
         }
-        let mut plan =
-            PlanResponse { changes, ..read::plan_to_proto(self.preview_commands(commands).await?) };
+        // A node is asked to check a restore only for a caller who may make it.
+        operator_access::check_commands(&*self.0, &commands).await?;
+        let preview = self.preview_allowed_commands(commands.clone()).await.map(read::plan_to_proto);
+        let mut plan = PlanResponse {
+            changes,
+            ..way_back::complete_dry_run(&*self.0, &state, &commands, preview).await?
+        };
         plan.notes.extend(notes);
         Ok(Response::new(plan))
     }

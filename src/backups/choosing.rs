@@ -9,7 +9,7 @@ use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::job::format_utc;
 use quorate_model::stack_volumes::{RestoreScope, find_volume_of_folder};
-use quorate_state::{StackRecord, State};
+use quorate_state::{RestoreRequest, StackRecord, State};
 
 use crate::catalog::{BackupCatalog, BackupPurpose, CatalogEntry};
 use crate::restic::Restic;
@@ -19,6 +19,28 @@ pub(crate) struct ChosenBackup<'a> {
     pub(crate) slot: SlotId,
     pub(crate) restic: Restic<'a>,
     pub(crate) entry: CatalogEntry,
+}
+
+/// The backups for a restore that an operator has requested while the slot has its data.
+pub(crate) fn choose_requested<'a>(
+    state: &State,
+    slot: &SlotId,
+    request: &RestoreRequest,
+    restic: &Restic<'a>,
+    catalog: BackupCatalog,
+) -> anyhow::Result<Vec<ChosenBackup<'a>>> {
+    // The operator still gets the backup that was shown, because a newer one may hold the damage that is to be undone.
+    if request.if_latest {
+        catalog.choose(slot, BackupPurpose::Restore(WantedBackup::Latest))?;
+        // Backups that have failed their check were not shown, and may be whole and much newer.
+        let failing = state.find_backups(slot).filter(|record| record.failure.is_some());
+        ensure!(
+            failing.is_none_or(|record| catalog.list_unrecorded(&record.backups).next().is_none()),
+            "the repository has newer backups that have not passed their check, so choose one by its id from \
+             `quorate state {slot}`"
+        );
+    }
+    choose_backups(state, slot, Some(request.wanted), restic, catalog)
 }
 
 /// `wanted` is `None` for a first start, which is on an empty folder if nothing is returned.

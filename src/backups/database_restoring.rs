@@ -2,7 +2,7 @@
 //! that member starts. A download is named after its backup only once it is verified and synced.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
@@ -12,7 +12,7 @@ use quorate_model::data::DataSource;
 use quorate_model::data_backup::{BackupId, BackupNews, DataBackup, WantedBackup};
 use quorate_model::database::{FirstData, RESTORED_FOLDER};
 use quorate_model::effect::PrepareData;
-use quorate_model::ids::{InstanceId, SlotId, Token};
+use quorate_model::ids::{InstanceId, NodeId, SlotId, Token};
 use quorate_model::room::DiskAmount;
 use quorate_model::text::clean_line;
 use quorate_state::command::DataChange;
@@ -21,8 +21,8 @@ use rustix::fs::{fsync, syncfs};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::BackupNode;
-use crate::catalog::{BackupPurpose, CatalogEntry};
-use crate::choosing::choose_backups;
+use crate::catalog::CatalogEntry;
+use crate::choosing::{choose_backups, choose_requested};
 use crate::database_download::download_database;
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
@@ -109,36 +109,39 @@ fn download_requested(
         ResticCaller { is_wanted, report_delay: &report_delay },
     )?;
     let catalog = read_catalog(node, &state, &round, &restic)?;
-    if request.if_latest {
-        catalog.choose(first, BackupPurpose::Restore(WantedBackup::Latest))?;
-        let failing = state.find_backups(first).filter(|record| record.failure.is_some());
-        ensure!(
-            failing.is_none_or(|record| catalog.list_unrecorded(&record.backups).next().is_none()),
-            "the repository has newer backups that have not passed their check, so choose one by its id"
-        );
-    }
-    let chosen = choose_backups(&state, first, Some(request.wanted), &restic, catalog)?;
+    let chosen = choose_requested(&state, first, request, &restic, catalog)?;
     let entry = &chosen.first().context("the repository has no complete backup")?.entry;
-    let check_replicas = || {
-        node.state()
-            .check_room_of_replicas(seed, entry.backup.bytes, |other| {
-                node.database_tools()?.find_room_on(other)
-            })
-            .map_err(anyhow::Error::msg)
-    };
-    check_replicas()?;
-    // An earlier download is either the wanted one, or is removed first.
-    if !work_root(node.layout()).join(name_downloads(seed)).try_exists()? {
-        let size = DiskAmount { bytes: entry.backup.bytes, inodes: 0 };
-        node.book_room(&work_root(node.layout()), size).map(drop).with_context(|| {
-            format!("the backup does not fit beside the data of {seed}, so free space on {}", node.name())
-        })?;
-    }
+    check_seed_room(node, &node.state(), seed, entry.backup.bytes, |folder, size| {
+        node.book_room(folder, size).map(drop)
+    })?;
     stage.set(RestoreStage::Downloading { bytes: entry.backup.bytes });
     report(stage.get(), None);
     download(node, &restic, entry, seed, request.token)?;
-    check_replicas()?;
+    check_replica_room(node, &node.state(), seed, entry.backup.bytes)?;
     Ok(entry.backup.id)
+}
+
+fn check_replica_room(node: &dyn BackupNode, state: &State, seed: &SlotId, bytes: u64) -> anyhow::Result<()> {
+    let find_room = |other: &NodeId| node.database_tools()?.find_room_on(other);
+    state.check_room_of_replicas(seed, bytes, find_room).map_err(anyhow::Error::msg)
+}
+
+/// Refuses a backup for which any member lacks the room. `check` judges that of this node.
+pub(crate) fn check_seed_room(
+    node: &dyn BackupNode,
+    state: &State,
+    seed: &SlotId,
+    bytes: u64,
+    check: impl FnOnce(&Path, DiskAmount) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    check_replica_room(node, state, seed, bytes)?;
+    // An earlier download is either the wanted one, or is removed first.
+    if work_root(node.layout()).join(name_downloads(seed)).try_exists()? {
+        return Ok(());
+    }
+    check(&work_root(node.layout()), DiskAmount { bytes, inodes: 0 }).with_context(|| {
+        format!("the backup does not fit beside the data of {seed}, so free space on {}", node.name())
+    })
 }
 
 /// Returns the state folder for this preparation, or `None` if the database may start empty. `wait` says what fails if it

@@ -60,6 +60,11 @@ pub trait BackupNode: Send + Sync + 'static {
         Ok(RoomBooking::take(folder, needed).map_err(NoRoom::AtStart)?)
     }
 
+    /// Fails where [`Self::book_room`] would, but books and erases nothing.
+    fn check_room(&self, folder: &Path, needed: DiskAmount) -> anyhow::Result<()> {
+        Ok(RoomBooking::take(folder, needed).map(drop).map_err(NoRoom::AtStart)?)
+    }
+
     fn record_news(&self, id: &InstanceId, repository: &str, news: BackupNews) -> bool {
         let repository = repository.to_owned();
         self.record_change(&id.slot, DataChange::RecordBackups { generation: id.token, repository, news })

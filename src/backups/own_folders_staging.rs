@@ -38,6 +38,7 @@ use crate::own_folders_missing::{IncompleteBackup, LackingFolder};
 use crate::own_folders_swap::finish_swaps;
 use crate::restic::{Restic, require_success, transfer_time};
 use crate::restic_run::{ResticCaller, run_watched};
+use crate::restore_room::FolderNeed;
 use crate::work_folder::count_entries;
 
 /// A folder with more files than this is no fresh checkout of a project, and is not compared with its backup.
@@ -55,7 +56,10 @@ struct SavedFolderEntry {
 
 impl Restic<'_> {
     /// The size of each own folder in a snapshot, by its name.
-    fn measure_own_folders(&self, entry: &CatalogEntry) -> anyhow::Result<BTreeMap<String, DiskAmount>> {
+    pub(crate) fn measure_own_folders(
+        &self,
+        entry: &CatalogEntry,
+    ) -> anyhow::Result<BTreeMap<String, DiskAmount>> {
         let arguments = ["ls", "--json", "--no-lock", "--recursive", &entry.snapshot, "/folders"];
         let command = self.build_command(&arguments, Path::new("/"));
         let mut sizes: BTreeMap<String, DiskAmount> = BTreeMap::new();
@@ -227,7 +231,7 @@ pub(crate) fn list_folder_needs(
     node: &dyn BackupNode,
     state: &State,
     slot: &SlotId,
-) -> anyhow::Result<Vec<(OpenFolder, DiskAmount, DiskAmount)>> {
+) -> anyhow::Result<Vec<FolderNeed>> {
     let mut needs = Vec::new();
     for download in open_plan(node, state, slot)?.map(|(_, plan)| plan.downloads).unwrap_or_default() {
         let place = download.reopen()?;
@@ -287,7 +291,7 @@ fn require_covered(stack: &str, download: &FolderDownload, is_copy: bool) -> any
 }
 
 /// Refuses a folder that cannot be replaced safely, and returns its path without links.
-fn check_place(
+pub(crate) fn check_place(
     node: &dyn BackupNode,
     state: &State,
     slot: &SlotId,
@@ -324,7 +328,7 @@ fn check_place(
 }
 
 /// True if it is certain that every file with content in this place is also in `other`, under the place's name.
-fn is_covered(place: &OwnPlace, other: Option<&OpenFolder>) -> bool {
+pub(crate) fn is_covered(place: &OwnPlace, other: Option<&OpenFolder>) -> bool {
     let mut count = 0;
     let mut compare = |parent: &OpenFolder, name: &OsStr, above: &Path| -> anyhow::Result<()> {
         let Some(stat) = unless_gone(parent.stat_entry(name))? else { return Ok(()) };
@@ -395,12 +399,8 @@ fn download_plan(
         while booking.is_err() && erase_replaced_content(node, slot, journal, Some(holder.stat()?.st_dev))? {
             booking = node.book_room(&holder.descriptor_path(), needed);
         }
-        let what = format!(
-            "the backup of {} ({}) does not fit beside it",
-            download.folder.path,
-            format_bytes(needed.bytes)
-        );
-        bookings.push(booking.map_err(|shortage| NoRoomForBoth { what, shortage })?);
+        bookings
+            .push(booking.map_err(|shortage| explain_folder_shortage(&download.folder, needed, shortage))?);
         if has_stopped || !is_exposed {
             due.push((download, place, holder));
         }
@@ -412,6 +412,15 @@ fn download_plan(
     }
     drop(bookings);
     Ok(())
+}
+
+pub(crate) fn explain_folder_shortage(
+    folder: &OwnFolder,
+    size: DiskAmount,
+    shortage: anyhow::Error,
+) -> NoRoomForBoth {
+    let what = format!("the backup of {} ({}) does not fit beside it", folder.path, format_bytes(size.bytes));
+    NoRoomForBoth { what, shortage }
 }
 
 fn name_draft(download: &FolderDownload) -> String {

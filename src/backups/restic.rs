@@ -138,6 +138,11 @@ impl<'a> Restic<'a> {
         Self { repository, ..self.clone() }
     }
 
+    /// The same, and sorts the backups as the cluster with this State would.
+    pub(crate) fn read_as(&self, state: &State, repository: String) -> Self {
+        Self { us: BackupMaker::of_state(state), ..self.with_repository(repository) }
+    }
+
     /// The names directly in a snapshot's state folder.
     pub(crate) fn list_top_names(&self, entry: &CatalogEntry) -> anyhow::Result<Vec<String>> {
         let top = format!("/{STATE}");

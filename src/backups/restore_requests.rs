@@ -16,8 +16,7 @@ use quorate_state::{RestoreRequest, RestoreStage};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::BackupNode;
-use crate::catalog::BackupPurpose;
-use crate::choosing::{check_volumes, choose_backups};
+use crate::choosing::{check_volumes, choose_requested};
 use crate::downloading::DownloadPlan;
 use crate::early_download::{
     DownloadReceipt, discard_download, download_dir, downloads_root, make_downloads_root, read_receipt,
@@ -25,11 +24,11 @@ use crate::early_download::{
 };
 use crate::last_backup::await_fresh_backup;
 use crate::own_folders_staging::{
-    download_own_folders, plan_own_folders, read_own_folders, tidy_own_folders,
+    download_own_folders, list_folder_needs, plan_own_folders, read_own_folders, tidy_own_folders,
 };
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
-use crate::restore_room::{book_download, settle_shortage};
+use crate::restore_room::{reserve_download, settle_shortage};
 use crate::restoring::{describe_refusal, read_catalog};
 
 /// A project's own folders count as being checked for this long, so that a command which does not wait for the download
@@ -149,30 +148,23 @@ fn prepare_backup(
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
     let restic = Restic::open(node, &state, (slot, &policy), caller)?;
     let catalog = read_catalog(node, &state, id, &restic)?;
-    // The operator still gets the backup that was shown, because a newer one may hold the damage that is to be undone.
-    if request.if_latest {
-        catalog.choose(slot, BackupPurpose::Restore(WantedBackup::Latest))?;
-        // Backups that have failed their check were not shown, and may be whole and much newer.
-        let failing = state.find_backups(slot).filter(|record| record.failure.is_some());
-        ensure!(
-            failing.is_none_or(|record| catalog.list_unrecorded(&record.backups).next().is_none()),
-            "the repository has newer backups that have not passed their check, so choose one by its id from \
-             `quorate state {slot}`"
-        );
-    }
-    let chosen = choose_backups(&state, slot, Some(request.wanted), &restic, catalog)?;
+    let chosen = choose_requested(&state, slot, request, &restic, catalog)?;
     check_volumes(&state, slot, true, &chosen)?;
     let backup = &chosen.first().context("the repository has no complete backup")?.entry.backup;
     let scope = state.find_restore_scope(slot).cloned().unwrap_or_default();
     let plan = DownloadPlan::measure(slot, &chosen, &scope.volumes)?;
     plan_own_folders(node, &state, slot, true, &chosen)?;
-    let mut room = book_download(node, &state, slot, &scope.volumes, plan.size());
+    let download = (&scope.volumes, plan.size());
+    let mut room =
+        reserve_download(node, &state, slot, download, |folder, size| node.book_room(folder, size));
     if room.is_ok() {
         staging_since.set(Some(Instant::now()));
         room = download_own_folders(node, &state, slot, &chosen).and(room);
         staging_since.set(None);
     }
-    if let Some(_room) = settle_shortage(node, &state, slot, (&scope.volumes, plan.size()), room)? {
+    if let Some(_room) =
+        settle_shortage(node, &state, slot, download, room, || list_folder_needs(node, &state, slot))?
+    {
         enter(RestoreStage::Downloading { bytes: plan.size().bytes })?;
         plan.download(&state, slot, &download_dir(node.layout(), slot))?;
         let repository = restic.repository.clone();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use quorate_copies::bookings::{RoomBooking, find_booked};
+use quorate_copies::bookings::find_booked;
 use quorate_copies::room::read_disk_space;
 use quorate_host::beneath::{OpenFolder, file_type};
 use quorate_host::local_copy::resolve_path;
@@ -20,21 +20,24 @@ use crate::BackupNode;
 use crate::downloading::NoRoomForBoth;
 use crate::early_download::downloads_root;
 use crate::gathering::open_generation;
-use crate::own_folders_staging::list_folder_needs;
 
-/// Books the room for the download of a state folder, or of these volumes.
-pub(crate) fn book_download(
+/// A folder on the disk that gets the download of an own folder, the room that this needs, and the room that erasing the
+/// own folder frees.
+pub(crate) type FolderNeed = (OpenFolder, DiskAmount, DiskAmount);
+
+/// Has `reserve` book or check the room for the download of a state folder, or of these volumes.
+pub(crate) fn reserve_download<T>(
     node: &dyn BackupNode,
     state: &State,
     slot: &SlotId,
-    volumes: &BTreeSet<String>,
-    size: DiskAmount,
-) -> anyhow::Result<RoomBooking> {
+    (volumes, size): (&BTreeSet<String>, DiskAmount),
+    reserve: impl Fn(&Path, DiskAmount) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let root = downloads_root(node.layout());
     let place = match open_current_data(node, state, slot) {
         Ok(place) => place,
         // Data that are gone are the best reason for a restore.
-        Err(_) if volumes.is_empty() => return node.book_room(&root, size),
+        Err(_) if volumes.is_empty() => return reserve(&root, size),
         Err(error) => return Err(error),
     };
     check_swappable(&place, volumes)?;
@@ -52,11 +55,11 @@ pub(crate) fn book_download(
     let for_both = if is_beside {
         size
     } else {
-        let growth = node.book_room(&path, size.minus(current));
+        let growth = reserve(&path, size.minus(current));
         drop(growth.with_context(|| format!("the backup does not fit into {}", path.display()))?);
         size.plus(current)
     };
-    node.book_room(&root, for_both).map_err(|shortage| {
+    reserve(&root, for_both).map_err(|shortage| {
         let (wanted, current) = (format_bytes(size.bytes), format_bytes(current.bytes));
         let what = format!("the backup ({wanted}) does not fit beside the current data ({current})");
         NoRoomForBoth { what, shortage }.into()
@@ -65,13 +68,14 @@ pub(crate) fn book_download(
 
 /// Returns `None` if `room` is missing, but erasing the current data makes it and the operator allows that. Otherwise, a
 /// lack of room is refused with the way out.
-pub(crate) fn settle_shortage(
+pub(crate) fn settle_shortage<T>(
     node: &dyn BackupNode,
     state: &State,
     slot: &SlotId,
     download: (&BTreeSet<String>, DiskAmount),
-    room: anyhow::Result<RoomBooking>,
-) -> anyhow::Result<Option<RoomBooking>> {
+    room: anyhow::Result<T>,
+    list_needs: impl FnOnce() -> anyhow::Result<Vec<FolderNeed>>,
+) -> anyhow::Result<Option<T>> {
     let NoRoomForBoth { what, shortage } = match room {
         Ok(booking) => return Ok(Some(booking)),
         Err(error) => error.downcast::<NoRoomForBoth>()?,
@@ -79,7 +83,9 @@ pub(crate) fn settle_shortage(
     let progress = state.find_restore_progress(slot);
     let can_erase = progress.is_some()
         && state.backup_policy(slot).is_some_and(|policy| !policy.read_only)
-        && does_erasing_help(node, state, slot, download).unwrap_or(false);
+        && list_needs()
+            .and_then(|needs| does_erasing_help(node, state, slot, download, needs))
+            .unwrap_or(false);
     if can_erase && progress.is_some_and(|restore| restore.may_erase) {
         return Ok(None);
     }
@@ -97,13 +103,14 @@ fn does_erasing_help(
     state: &State,
     slot: &SlotId,
     (volumes, size): (&BTreeSet<String>, DiskAmount),
+    needs: Vec<FolderNeed>,
 ) -> anyhow::Result<bool> {
     let root = OpenFolder::open(&downloads_root(node.layout()))?;
     let place = open_current_data(node, state, slot)?;
     let freed =
         if share_mount(&place, &root)? { measure_volumes(&place, volumes)? } else { DiskAmount::default() };
     let mut disks = BTreeMap::from([(root.stat()?.st_dev, (root, size, freed))]);
-    for (holder, size, freed) in list_folder_needs(node, state, slot)? {
+    for (holder, size, freed) in needs {
         let nothing = DiskAmount::default();
         let (_, all_needed, all_freed) =
             disks.entry(holder.stat()?.st_dev).or_insert((holder, nothing, nothing));

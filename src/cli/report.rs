@@ -144,6 +144,11 @@ pub(super) fn print_plan_with_choices(
             "digest": unless_empty(&plan.digest),
             "meaning": plan.meaning,
         });
+        if let Some(way_back) =
+            plan.way_back.as_deref().and_then(|text| serde_json::from_str::<Value>(text).ok())
+        {
+            object["way_back"] = way_back;
+        }
         add_decisions(&mut object, decisions);
         return print_json(&object);
     }

@@ -22,7 +22,9 @@ use crate::client::ApiClient;
 use crate::fetch::{fetch_any_selection, fetch_selection};
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::report::report_write;
-use crate::state_confirm::{confirm, list_confirmed_volumes};
+use crate::state_confirm::{
+    ERASURE_WARNING, confirm, describe_missing_proof, fetch_question, list_confirmed_volumes,
+};
 use crate::state_database::{describe_way_back, find_database_row};
 use crate::state_restore::{await_download, list_warnings_since};
 use crate::table::TextTable;
@@ -30,8 +32,6 @@ use crate::wait::{WaitArgs, WaitGoal};
 
 /// `status` names this many services, and only counts the rest.
 const MAX_NAMED: usize = 10;
-const ERASURE_WARNING: &str = "If both versions do not fit, it is stopped, its data are backed up and ERASED, and it is down \
-    for the download. Excluded paths in its state folder or volumes are erased too.";
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("decision").args(["use_copy", "restore", "empty", "keep", "erase_volume"]).requires("subject")))]
@@ -504,28 +504,14 @@ fn find_copy<'a>(
     })
 }
 
-/// Builds the request for a dry run, and a note that names the backup. The plan has no line about it before a first start.
+/// Builds the request for a dry run, and the notes on what a restore does not bring back.
 pub(super) async fn build_request(
     client: &mut ApiClient,
     args: &StateArgs,
 ) -> Result<(ChooseDataRequest, Vec<String>), ApiError> {
     let view = fetch_selection(client, false, select_subject(args)).await?.view;
     let decision = Decision::read(&view, args)?;
-    let backup = args.restore.and(decision.start.as_ref());
-    let note = backup.map(|backup| format!("{} would start on {backup}", decision.data.instance));
-    let gaps = list_restore_gaps(&view, decision.data, &decision.change);
-    Ok((decision.to_request(), note.into_iter().chain(gaps).collect()))
-}
-
-/// An instance without a deadline may still run on its silent node, so the choice alone starts nothing.
-fn describe_missing_proof(view: &ClusterView, slot: &str) -> Option<String> {
-    let mut kept = view.instances.values().filter(|row| row.slot == slot && row.outlives_lease);
-    let node =
-        kept.find(|row| row.state == quorate_view::InstanceState::RunningUnconfirmed)?.node.as_ref()?;
-    Some(format!(
-        ", once its old instance is proven stopped: fence {node}, or if you know that it is dead, run \
-         `quorate attest {node} --dead --reason WHY`"
-    ))
+    Ok((decision.to_request(), list_restore_gaps(&view, decision.data, &decision.change)))
 }
 
 async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError> {
@@ -535,39 +521,42 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
     let instance = &data.instance;
     let restores_database = args.restore.is_some() && find_database_row(&view, data).is_some();
     let gaps = list_restore_gaps(&view, data, &decision.change);
+    let mut request = decision.to_request();
     let what = match &decision.start {
         None if args.erase_volume.is_some() => {
             let what = format!(
                 "the volume {} of {instance} will be erased",
                 args.erase_volume.as_deref().unwrap_or_default()
             );
-            confirm(instance, args.confirm.as_deref(), &what, "This cannot be undone.")?;
-            what
-        }
-        Some(start) if restores_database => {
-            let what = format!("all members of {} will start on {start}", data.service);
-            let given = args.confirm.as_deref().map(|name| name.strip_suffix("/0").unwrap_or(name));
             confirm(
-                data.service.as_str(),
-                given,
-                &what,
-                "They are stopped for that, and their data are put aside.",
+                instance,
+                args.confirm.as_deref(),
+                std::slice::from_ref(&what),
+                "This cannot be undone.",
             )?;
             what
         }
         Some(start) => {
-            let instead = data.newest_copy().map(|copy| format!(" instead of {}", copy.describe(view.at)));
-            let what = format!("{instance} will start on {start}{}", instead.unwrap_or_default());
+            let name = if restores_database { data.service.as_str() } else { instance.as_str() };
+            let what = format!("{name} will get {start}");
             if args.list_implied_volumes(&view, data).is_empty() {
-                let warning = if args.erase_first {
-                    ERASURE_WARNING
-                } else {
-                    "A running instance is stopped for that."
+                let warning = match (restores_database, args.erase_first) {
+                    (true, _) => "All its members are stopped for that, and their data are put aside.",
+                    (false, true) => ERASURE_WARNING,
+                    (false, false) => "A running instance is stopped for that.",
                 };
-                let question = gaps.iter().fold(what.clone(), |text, gap| format!("{text}; {gap}"));
-                confirm(instance, args.confirm.as_deref(), &question, warning)?;
+                let mut given = args.confirm.as_deref();
+                if restores_database {
+                    given = given.map(|name| name.strip_suffix("/0").unwrap_or(name));
+                }
+                let mut lines = vec![format!("{name} will start on {start}")];
+                if given.is_none() {
+                    lines = fetch_question(client, &mut request, data).await?.unwrap_or(lines);
+                }
+                lines.extend(gaps.iter().cloned());
+                confirm(name, given, &lines, warning)?;
             }
-            what + &describe_missing_proof(&view, instance).unwrap_or_default()
+            what + &describe_missing_proof(&view, instance).filter(|_| !restores_database).unwrap_or_default()
         }
         None if data.choice.as_ref().is_some_and(|choice| choice.by != quorate_state::BY_RESTORE) => {
             format!("withdrew the choice of other data for {instance}")
@@ -577,7 +566,7 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
         }
         None => format!("{instance} keeps its current data"),
     };
-    let mut answer = client.submit(Change::ChooseData(decision.to_request())).await?;
+    let mut answer = client.submit(Change::ChooseData(request)).await?;
     answer.notes.extend(gaps);
     if let DataChange::RestoreStack { wanted, .. } | DataChange::RestoreErasing { wanted, .. } =
         decision.change

@@ -41,10 +41,8 @@ pub(super) async fn await_download(
                 return Err(ApiError::failed(format!("{instance} no longer has backups"), remedy));
             };
             if let Some(why) = &backups.restore_refusal {
-                let message = format!("{instance} is not restored, and keeps its data: {why}");
                 let is_unknown = matches!(wanted, WantedBackup::Id(id) if backups.backups.iter().all(|backup| backup.id != id));
-                let code = if is_unknown { ErrorCode::NotFound } else { ErrorCode::Rejected };
-                return Err(ApiError::new(code, message, remedy));
+                return Err(ApiError::restore_refused(instance, why, is_unknown));
             }
             if backups.is_restore_withdrawn {
                 return Err(ApiError::failed(format!("the restore of {instance} was withdrawn"), remedy));

@@ -255,6 +255,7 @@ fn build_report(
             "services": lost_instances(log, &args.survivors), "committed": committed,
             "last": {"term": log.last.term, "index": log.last.index},
         }),
+        way_back: log.cluster.plan_forced_quorum(&args.survivors),
         losses: describe_losses(log, &args.survivors, committed),
         next_steps,
         recovered,

@@ -64,7 +64,7 @@ pub(super) struct InitArgs {
     #[command(flatten)]
     node: NewNodeArgs,
     #[command(flatten)]
-    rebuild: Box<RebuildArgs>,
+    pub(super) rebuild: Box<RebuildArgs>,
 }
 
 /// Arguments of `quorate join`.
@@ -253,13 +253,16 @@ pub(super) fn init_cluster(args: &InitArgs, global: &GlobalArgs) -> Result<(), A
     let running = find_running_node(&dir).map_err(|error| unreadable_dir_error(&error))?;
     let is_new = !is_node_dir(&dir);
     let host = args.node.choose_host(find_private_address).map_err(|error| ApiError::from_error(&error))?;
-    let rebuild = args.rebuild.restore_into(&dir, || {
-        let file = args.node.new_node(host, None).ensure_config_file(&dir)?;
+    let rebuild = args.rebuild.restore_into(global, &dir, |dir| {
+        let file = args.node.new_node(host, None).ensure_config_file(dir)?;
         if !args.node.settings.is_empty() {
             args.node.settings.write_into(&file)?;
         }
         Ok(file)
     })?;
+    if global.dry_run {
+        return Ok(());
+    }
     let started = (|| {
         if is_new {
             let node = args.node.start(&args.node.new_node(host, None), &dir)?;

@@ -255,6 +255,9 @@ fn check_global_options(global: &GlobalArgs, command: Option<&CliCommand>) -> Re
         Some(CliCommand::Local(LocalCommand::Install(_) | LocalCommand::Uninstall)) => {
             (global.expect.is_none(), false)
         }
+        Some(CliCommand::Local(LocalCommand::Init(args))) => {
+            (args.rebuild.is_asked() && global.expect.is_none(), false)
+        }
         Some(CliCommand::Local(_) | CliCommand::Gossip(_)) => (false, false),
     };
     if (global.dry_run || global.expect.is_some()) && !has_plan {

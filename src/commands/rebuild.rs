@@ -1,11 +1,14 @@
 //! `init --restore`: makes this host the first node of a cluster that has lost all its hosts.
 
+use std::fs::DirBuilder;
 use std::io::{IsTerminal, Read};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use quorate_cli::output_format::print_note;
+use quorate_cli::GlobalArgs;
+use quorate_cli::output_format::{OutputFormat, print, print_json, print_note};
 use quorate_cli::snapshots::unchanged_error;
 use quorate_cli::table::format_time;
 use quorate_host::local_discovery::is_node_dir;
@@ -15,16 +18,18 @@ use quorate_model::spec::{BACKUP_SECRET, parse_repository};
 use quorate_model::text::clean_line;
 use quorate_node::read_config;
 use quorate_node::recovery::offline_recovery::restore_snapshot;
-use quorate_node::recovery::rebuild::fetch_snapshot;
+use quorate_node::recovery::rebuild::{fetch_snapshot, find_first_backups};
 use quorate_node::recovery::restored_access::{AccessChoice, RestoredAccess};
 use quorate_node::recovery::restored_assets::{AssetSources, copy_assets};
 use quorate_proto::error::ApiError;
 use quorate_state::command::Actor;
+use quorate_view::way_back::plan_rebuild;
 use rustix::fs::Mode;
 use rustix::process::umask;
 use serde_json::{Value, json};
 
 use crate::commands::rebuild_report::{count_other_hosts, describe_rebuild};
+use crate::commands::recovery::format_way_back;
 use crate::commands::snapshot_contents::describe_access;
 
 const MAX_ENV_FILE_BYTES: u64 = 64 << 10;
@@ -50,12 +55,17 @@ pub(super) struct RebuildArgs {
 }
 
 impl RebuildArgs {
-    /// With `--restore`, fills the data directory of a new node. `write_config` makes the node's file and returns its path.
-    /// Returns what `-o json` says about the rebuild.
+    pub(super) fn is_asked(&self) -> bool {
+        self.restore.is_some()
+    }
+
+    /// With `--restore`, fills the data directory of a new node. `write_config` makes the node's file in a folder and returns
+    /// its path. Returns what `-o json` says about the rebuild. A dry run only prints that, and leaves `dir` alone.
     pub(super) fn restore_into(
         &self,
+        global: &GlobalArgs,
         dir: &Path,
-        write_config: impl FnOnce() -> anyhow::Result<PathBuf>,
+        write_config: impl FnOnce(&Path) -> anyhow::Result<PathBuf>,
     ) -> Result<Option<Value>, ApiError> {
         let Some((place, env_file)) = self.restore.as_ref().zip(self.env_file.as_ref()) else {
             return Ok(None);
@@ -73,21 +83,37 @@ impl RebuildArgs {
         let variables = read_variables(env_file)
             .with_context(|| format!("cannot read {}", env_file.display()))
             .map_err(unchanged)?;
-        let config = write_config().and_then(|file| read_config(&file)).map_err(unchanged)?;
+        let trial = global.dry_run.then(TrialFolder::create).transpose().map_err(unchanged)?;
+        let dir = trial.as_ref().map_or(dir, |folder| &folder.0);
+        let config = write_config(dir).and_then(|file| read_config(&file)).map_err(unchanged)?;
         let report_delay = |why: Option<String>| why.iter().for_each(|why| print_note(why));
-        let mut snapshot = fetch_snapshot(&place, variables, self.snapshot.as_deref(), dir, &report_delay)
-            .map_err(unchanged)?;
+        let mut snapshot =
+            fetch_snapshot(&place, variables.clone(), self.snapshot.as_deref(), dir, &report_delay)
+                .map_err(unchanged)?;
         let access = RestoredAccess::choose(&snapshot, AccessChoice::default()).map_err(unchanged)?;
         let header = snapshot.header.clone();
         let state = snapshot.state.without_hosts(&place, self.drill, system::wall_now());
+        let backups = find_first_backups(&state, &variables, dir).map_err(unchanged)?;
+        let way_back = plan_rebuild(&snapshot.state, &state, &backups);
         let report = describe_rebuild(&snapshot.state, &state, &config);
-        print_note(&format!(
-            "The snapshot of the cluster {} was saved {}.\n\n{}{}\n",
+        let text = format!(
+            "The snapshot of the cluster {} was saved {}.\n\n{}{}{}\n",
             clean_line(&header.name),
             format_time(header.saved_at.0),
+            format_way_back(&way_back),
             report.format(),
             describe_access(&access)
-        ));
+        );
+        let mut summary = json!({
+            "cluster": header.name, "saved_at": header.saved_at, "drill": self.drill, "report": report.with_data(&way_back),
+            "awaited_hosts": count_other_hosts(&state, &config), "way_back": way_back,
+        });
+        if global.dry_run {
+            let printed =
+                if global.output == OutputFormat::Json { print_json(&summary) } else { print(&text) };
+            return printed.map(|()| None);
+        }
+        print_note(&text);
         self.check_confirmed(&header.name)?;
 
         let mut missing_assets = Vec::new();
@@ -108,10 +134,8 @@ impl RebuildArgs {
         let restored = restore_snapshot((&header, &state), (&access, copy), &config, dir, by, reason);
         umask(usual);
         restored.map_err(|error| ApiError::from_error(&error))?;
-        Ok(Some(json!({
-            "cluster": header.name, "saved_at": header.saved_at, "drill": self.drill, "report": report,
-            "awaited_hosts": count_other_hosts(&state, &config), "missing_assets": missing_assets,
-        })))
+        summary["missing_assets"] = json!(missing_assets);
+        Ok(Some(summary))
     }
 
     fn check_confirmed(&self, cluster: &str) -> Result<(), ApiError> {
@@ -143,6 +167,28 @@ impl RebuildArgs {
                 "warning: the secret {BACKUP_SECRET} stays as the snapshot has it: {error:#}"
             ));
         }
+    }
+}
+
+/// A private folder that stands in for the data directory during a dry run.
+struct TrialFolder(PathBuf);
+
+impl TrialFolder {
+    fn create() -> anyhow::Result<Self> {
+        let name = format!("quorate-rebuild-{}-{}", std::process::id(), system::wall_now().0);
+        let path = std::env::temp_dir().join(name);
+        // This fails if the name exists, so no other account can have prepared the folder.
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&path)
+            .with_context(|| format!("cannot make {}", path.display()))?;
+        Ok(Self(path))
+    }
+}
+
+impl Drop for TrialFolder {
+    fn drop(&mut self) {
+        let _holds_no_secret = std::fs::remove_dir_all(&self.0);
     }
 }
 

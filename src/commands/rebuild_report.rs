@@ -6,11 +6,12 @@ use quorate_host::subprocess::find_program;
 use quorate_model::config::Config;
 use quorate_model::database::DatabaseKind;
 use quorate_model::own_folders::lies_in;
-use quorate_model::spec::{MaxLoss, ServiceSpec};
+use quorate_model::spec::ServiceSpec;
 use quorate_model::text::clean_line;
 use quorate_model::units::WallMs;
 use quorate_state::command::JobAction;
 use quorate_state::{Act, ServiceRecord, State};
+use quorate_view::way_back::{DataDoubt, PlannedSource, WayBackPlan};
 use quorate_view::{OutsideNeed, OutsideNeedKind, format_count, group_outside_needs};
 
 /// Scripts rely on the field names.
@@ -22,6 +23,17 @@ pub(super) struct RebuildReport {
 }
 
 impl RebuildReport {
+    /// For scripts that look for the fate of data in these two lists.
+    pub(super) fn with_data(mut self, plan: &WayBackPlan) -> Self {
+        for data in &plan.data {
+            let is_restored =
+                data.source == PlannedSource::Backup || data.doubt == Some(DataDoubt::UnreadRepository);
+            let list = if is_restored { &mut self.restored } else { &mut self.missing };
+            list.push(data.describe());
+        }
+        self
+    }
+
     pub(super) fn format(&self) -> String {
         let Self { restored, missing, next } = self;
         let mut text = String::new();
@@ -41,7 +53,7 @@ impl RebuildReport {
 pub(super) fn describe_rebuild(lost: &State, new: &State, config: &Config) -> RebuildReport {
     let services = Vec::from_iter(new.services.values().filter(|service| !service.deleting));
     let configs = BTreeSet::from_iter(new.configs.keys().map(|(name, _)| name));
-    let mut restored = vec![format!(
+    let restored = vec![format!(
         "{}, {}, and the releases, keys and settings",
         format_count(
             services.iter().filter(|service| service.spec.stack.is_none()).count(),
@@ -50,14 +62,8 @@ pub(super) fn describe_rebuild(lost: &State, new: &State, config: &Config) -> Re
         ),
         format_count(configs.len(), "configuration or secret", "configurations and secrets"),
     )];
-    let with_data = BTreeSet::from_iter(new.lost_data.keys().map(|slot| slot.service.stack_name()));
-    if !with_data.is_empty() {
-        let names = Vec::from_iter(with_data).join(", ");
-        restored.push(format!("the data of {names}, each from its newest backup; one that finds none waits"));
-    }
-    let mut missing = list_missing_data(lost, new);
-    missing
-        .extend(list_missing_supplies(new, &Vec::from_iter(services.iter().map(|service| &*service.spec))));
+    let mut missing =
+        list_missing_supplies(new, &Vec::from_iter(services.iter().map(|service| &*service.spec)));
     missing.push("the files that you deployed, such as compose.yaml; the next deploy needs them".to_owned());
     missing.push("the hosts' accounts, and the programs that scripts call".to_owned());
     missing.push(
@@ -70,23 +76,6 @@ pub(super) fn describe_rebuild(lost: &State, new: &State, config: &Config) -> Re
         next.push("the setting backup.read_only is on, so this cluster makes no backups".to_owned());
     }
     RebuildReport { restored, missing, next }
-}
-
-fn list_missing_data(lost: &State, new: &State) -> Vec<String> {
-    let mut lines = Vec::new();
-    for slot in new.data.keys().filter(|slot| !new.awaits_lost_data(slot)) {
-        let Some(home) = lost.data_home(slot) else { continue };
-        let empty = Act::StartEmpty(slot.clone());
-        let fate = if new.max_loss_of(&slot.service) == MaxLoss::All {
-            "it starts empty, as its max_loss allows".to_owned()
-        } else if new.node_slots.contains_key(&slot.service) {
-            format!("on a node named {} it waits for `{empty}`, and on others it starts empty", home.node)
-        } else {
-            format!("it waits for `{empty}`")
-        };
-        lines.push(format!("the data of {slot}, which had no backups; {fate}"));
-    }
-    lines
 }
 
 /// What the services had from their hosts, or from nowhere else.

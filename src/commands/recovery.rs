@@ -13,12 +13,14 @@ use quorate_host::local_discovery::default_data_dir;
 use quorate_host::standard_streams::{describe_input, is_standard_stream};
 use quorate_host::system;
 use quorate_model::level::REJOIN_REMEDY;
+use quorate_model::text::clean_line;
 use quorate_node::recovery::offline_recovery;
 use quorate_node::recovery::offline_recovery::Recovered;
 use quorate_node::recovery::restored_access::{AccessChoice, RestoredAccess};
 use quorate_node::recovery::restored_assets::{FoundAssets, check_assets, copy_assets};
 use quorate_proto::error::ApiError;
 use quorate_state::command::Actor;
+use quorate_view::way_back::{KnownCluster, WayBackPlan};
 use serde_json::{Value, json};
 
 use crate::commands::recovery_losses::{UNKNOWN_NODES_WARNING, awaited_nodes};
@@ -43,6 +45,7 @@ pub(super) fn current_operator() -> Actor {
 pub(super) struct RecoveryReport {
     pub(super) summary: String,
     pub(super) details: Value,
+    pub(super) way_back: WayBackPlan,
     pub(super) losses: Vec<String>,
     pub(super) next_steps: Vec<String>,
     pub(super) recovered: Option<Recovered>,
@@ -50,9 +53,10 @@ pub(super) struct RecoveryReport {
 
 impl RecoveryReport {
     pub(super) fn print(self, output: OutputFormat) -> Result<(), ApiError> {
-        let Self { summary, mut details, losses, next_steps, recovered } = self;
+        let Self { summary, mut details, way_back, losses, next_steps, recovered } = self;
         if output == OutputFormat::Json {
             details["applied"] = json!(recovered.is_some());
+            details["way_back"] = json!(way_back);
             details["possible_losses"] = json!(losses);
             details["next"] = json!(next_steps);
             if let Some(recovered) = recovered {
@@ -63,7 +67,7 @@ impl RecoveryReport {
             }
             return print_json(&details);
         }
-        let mut text = format!("{summary}\n\nwhat may be gone:\n");
+        let mut text = format!("{summary}\n\n{}what may be gone:\n", format_way_back(&way_back));
         losses.iter().for_each(|loss| text.push_str(&format!("  - {loss}\n")));
         match &recovered {
             None => text.push_str("\nnothing was changed. To do it:\n"),
@@ -81,6 +85,13 @@ impl RecoveryReport {
         next_steps.iter().for_each(|step| text.push_str(&format!("  - {step}\n")));
         print(&text)
     }
+}
+
+/// The plan as a paragraph of a report. It is empty for a cluster without services.
+pub(super) fn format_way_back(plan: &WayBackPlan) -> String {
+    let lines: String =
+        plan.describe().iter().map(|line| format!("  - {}\n", clean_line(&line.text))).collect();
+    if lines.is_empty() { lines } else { format!("the plan:\n{lines}\n") }
 }
 
 /// Follows links, so that one folder is not shown under two names.
@@ -163,6 +174,7 @@ pub(super) fn restore_snapshot(global: &GlobalArgs, args: &RestoreArgs) -> Resul
             "file": file, "snapshot": header, "node": node, "data_dir": dir,
             "cluster": header.name, "reason": reason, "to_be_heard": state.nodes.keys().collect::<Vec<_>>(),
         }),
+        way_back: KnownCluster::of_state(&state).plan_snapshot_restore(),
         losses: vec![
             format!(
                 "every acknowledged write after revision {} (saved {})",

@@ -17,11 +17,7 @@ pub(super) fn lost_instances<'a>(log: &'a SurvivorLog, survivors: &[NodeId]) -> 
 }
 
 fn describe_instances(instances: &[&KnownInstance]) -> Option<String> {
-    let words = instances.iter().map(|KnownInstance { slot, node, has_state, .. }| {
-        // A survivor may have a standby copy, so these need not be the only data.
-        let state = if *has_state { ", with its newest data" } else { "" };
-        format!("{slot} on {node}{state}")
-    });
+    let words = instances.iter().map(|KnownInstance { slot, node, .. }| format!("{slot} on {node}"));
     let words: Vec<String> = words.collect();
     (!words.is_empty()).then(|| format!("instances that last ran there: {}", words.join("; ")))
 }
@@ -86,7 +82,7 @@ mod tests {
     use super::*;
 
     /// The log of a cluster in which n1 is the only voter, and runs db/0.
-    fn two_hosts(has_state: bool) -> SurvivorLog {
+    fn two_hosts() -> SurvivorLog {
         let node = |name: &str| KnownNode {
             name: name.parse().unwrap(),
             api_addresses: Vec::new(),
@@ -94,7 +90,12 @@ mod tests {
             keeps_log: true,
             is_cell: false,
         };
-        let db = KnownInstance { slot: "db/0".to_owned(), node: node("n1").name, exclusive: true, has_state };
+        let db = KnownInstance {
+            slot: "db/0".to_owned(),
+            node: node("n1").name,
+            exclusive: true,
+            has_state: true,
+        };
         SurvivorLog {
             last: LogPosition { term: 4, index: 90 },
             voter_count: 1,
@@ -104,13 +105,13 @@ mod tests {
         }
     }
 
-    fn losses_of(survivor: &str, has_state: bool) -> String {
-        describe_losses(&two_hosts(has_state), &[survivor.parse().unwrap()], 88).join("\n")
+    fn losses_of(survivor: &str) -> String {
+        describe_losses(&two_hosts(), &[survivor.parse().unwrap()], 88).join("\n")
     }
 
     #[test]
     fn what_may_be_gone_is_named_from_the_last_entry_on() {
-        let losses = losses_of("n2", false);
+        let losses = losses_of("n2");
         assert!(
             losses.contains("after revision 88 that n1") && losses.contains("entries 89 to 90"),
             "{losses}"
@@ -120,17 +121,13 @@ mod tests {
     #[test]
     fn only_a_survivor_without_a_vote_is_warned_of_its_lag_and_of_the_old_voter() {
         for words in ["no survivor is a voter", "n1 is the only voter"] {
-            assert!(
-                losses_of("n2", false).contains(words) && !losses_of("n1", false).contains(words),
-                "{words}"
-            );
+            assert!(losses_of("n2").contains(words) && !losses_of("n1").contains(words), "{words}");
         }
     }
 
     #[test]
-    fn a_lost_instance_with_state_is_said_to_have_the_newest_data() {
-        assert!(losses_of("n2", true).contains("db/0 on n1, with its newest data"));
-        assert!(!losses_of("n2", false).contains("newest data"));
-        assert!(!losses_of("n1", true).contains("db/0"));
+    fn only_the_instances_of_lost_nodes_are_named() {
+        assert!(losses_of("n2").contains("db/0 on n1"));
+        assert!(!losses_of("n1").contains("db/0"));
     }
 }

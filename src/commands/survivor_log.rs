@@ -1,14 +1,19 @@
 //! What one survivor knows of its cluster, which is all that the checks and the preview of a forced quorum need. A
 //! stopped node's log is replayed, and a running node is asked, so that a preview does not disturb it.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use quorate_cli::client::{ApiClient, write_call};
 use quorate_cli::fetch::fetch_view;
-use quorate_model::ids::{Endpoint, NodeId};
+use quorate_model::ids::{Endpoint, GroupName, NodeId};
 use quorate_node::recovery::offline_recovery::StoppedNode;
 use quorate_proto as proto;
 use quorate_proto::cluster_service_client::ClusterServiceClient;
 use quorate_proto::error::ApiError;
+use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_raft::offline_recovery::LogPosition;
+use quorate_view::ClusterView;
+use quorate_view::way_back::KnownCluster;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -22,6 +27,7 @@ pub(super) struct SurvivorLog {
     pub voter_count: usize,
     pub nodes: Vec<KnownNode>,
     pub instances: Vec<KnownInstance>,
+    pub cluster: KnownCluster,
 }
 
 #[derive(Debug)]
@@ -78,6 +84,7 @@ impl SurvivorLog {
             voter_count: log.voters.len(),
             nodes: nodes.collect(),
             instances: instances.collect(),
+            cluster: KnownCluster::of_state(state),
         }
     }
 
@@ -85,6 +92,7 @@ impl SurvivorLog {
     pub(super) async fn of_running_node(client: &mut ApiClient) -> Result<Self, ApiError> {
         let view = fetch_view(client, true).await?.view;
         let status = read_raft_status(client).await?;
+        let releases = read_current_releases(client, &view).await;
         let number = |key: &str| status[key].as_u64().unwrap_or_default();
         let nodes = view.nodes.values().map(|node| KnownNode {
             name: node.name.clone(),
@@ -112,12 +120,25 @@ impl SurvivorLog {
             voter_count: view.standing.voters as usize,
             nodes: nodes.collect(),
             instances: instances.collect(),
+            cluster: KnownCluster::of_view(&view, &releases),
         })
     }
 
     pub(super) fn find_node(&self, name: &NodeId) -> Option<&KnownNode> {
         self.nodes.iter().find(|node| node.name == *name)
     }
+}
+
+/// The current release of each project. A group that has no releases answers with an error, and is left out.
+async fn read_current_releases(client: &mut ApiClient, view: &ClusterView) -> BTreeMap<GroupName, u64> {
+    let mut releases = BTreeMap::new();
+    for group in BTreeSet::from_iter(view.services.values().filter_map(|service| service.group.as_ref())) {
+        let project = format!("{group}.stack");
+        let request = proto::ListReleasesRequest { project, brief: true, local: true, ..Default::default() };
+        let list = write_call!(client, ServiceServiceClient::list_releases, request);
+        releases.extend(list.ok().filter(|list| list.current > 0).map(|list| (group.clone(), list.current)));
+    }
+    releases
 }
 
 pub(super) async fn read_raft_status(client: &mut ApiClient) -> Result<Value, ApiError> {

@@ -284,6 +284,15 @@ impl NodeApi for NodeHandle {
         .boxed()
     }
 
+    fn rehearse_restore(
+        &self,
+        node: NodeId,
+        slot: quorate_model::ids::SlotId,
+        change: quorate_state::command::DataChange,
+    ) -> BoxFuture<'_, anyhow::Result<Result<quorate_state::FoundBackup, String>>> {
+        crate::data::restore_rehearsal::ask_node(&self.0, node, slot, change).boxed()
+    }
+
     fn forecast_losses(&self, subjects: Vec<String>) -> BoxFuture<'_, Result<JointLoss, SubmitError>> {
         let forecast = self.ask_planner(move |state, observed, verdicts| {
             let nodes = quorate_plan::select_lost_nodes(state, observed, &subjects).map_err(|why| {

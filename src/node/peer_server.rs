@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::agents::leader_search;
 use crate::context::NodeContext;
-use crate::data::{live_migration, migration_tunnel, move_source, standby_source};
+use crate::data::{live_migration, migration_tunnel, move_source, restore_rehearsal, standby_source};
 use crate::effects::instance_logs;
 use crate::leader::{lease_server, proposal_stream, proposals, sessions};
 use crate::peers::client::{decode_packet, encode_packet};
@@ -248,6 +248,10 @@ impl Bulk for BulkCallServer {
 
     async fn exchange_trends(&self, request: Request<Packet>) -> CallResult<Packet> {
         exchange::answer_call(&self.0, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn rehearse_restore(&self, request: Request<Packet>) -> CallResult<Packet> {
+        restore_rehearsal::answer_call(self.0.clone(), request.get_ref()).await.map(Response::new)
     }
 
     async fn old_secret(&self, _: Request<Packet>) -> CallResult<Packet> {

@@ -107,7 +107,7 @@ fn the_survivor_of_two_continues_whichever_died_and_the_other_joins_again_by_the
         "nothing was changed",
         "no survivor is a voter",
         "n1 is the only voter",
-        "db/0 on n1, with its newest data",
+        "left behind on n1: the newest data in db/0",
     ] {
         assert!(shown.contains(words), "{words}: {shown}");
     }

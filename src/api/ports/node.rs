@@ -9,14 +9,16 @@ use futures::stream::BoxStream;
 use quorate_host::ports::RaftRole;
 use quorate_model::access::TokenDigest;
 use quorate_model::address::FloatingAddress;
-use quorate_model::ids::{ClusterId, Endpoint, Epoch, NodeId, RaftId, RequestId, Revision, ServiceName};
+use quorate_model::ids::{
+    ClusterId, Endpoint, Epoch, NodeId, RaftId, RequestId, Revision, ServiceName, SlotId,
+};
 use quorate_model::observation::FenceTest;
 use quorate_model::session::SessionId;
 use quorate_model::spec::SpecDefaults;
 use quorate_state::catalogue::Listing;
-use quorate_state::command::{Command, Proposal};
+use quorate_state::command::{Command, DataChange, Proposal};
 use quorate_state::plan_report::{JointLoss, Preview};
-use quorate_state::{Answer, KvChange, ReportedData, State};
+use quorate_state::{Answer, FoundBackup, KvChange, ReportedData, State};
 use quorate_trends::{TrendQuery, Trends};
 use quorate_view::incidents::TroubleRecord;
 use quorate_view::{ClusterView, Outlook, OutlookQuery};
@@ -218,6 +220,14 @@ pub trait NodeApi: Send + Sync + 'static {
         commands: Vec<Command>,
         checks_losses: bool,
     ) -> BoxFuture<'_, Result<Preview, SubmitError>>;
+
+    /// Has a node check a restore without making it. The inner error is its refusal; the outer one says why it could not check.
+    fn rehearse_restore(
+        &self,
+        node: NodeId,
+        slot: SlotId,
+        change: DataChange,
+    ) -> BoxFuture<'_, anyhow::Result<Result<FoundBackup, String>>>;
 
     /// Forecasts the loss of these nodes, labels and segments: which nodes would be lost, and the consequences.
     fn forecast_losses(&self, subjects: Vec<String>) -> BoxFuture<'_, Result<JointLoss, SubmitError>>;

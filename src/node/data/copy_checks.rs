@@ -186,6 +186,13 @@ pub(super) fn make_room(
     }
 }
 
+/// Fails where [`make_room`] would, but books and erases nothing.
+pub(super) fn check_room_for(context: &NodeContext, folder: &Path, needed: DiskAmount) -> Result<(), NoRoom> {
+    let work = &context.local_work;
+    let room = measure_room(&work.layout, folder, work.deleted.inventory.erasable());
+    room.check(needed, find_booked(folder)).map_err(|shortage| explain_shortage(context, folder, shortage))
+}
+
 fn explain_shortage(context: &NodeContext, folder: &Path, shortage: RoomShortage) -> NoRoom {
     let deleted = &context.local_work.deleted;
     let erasable = list_erasable(&lock(&deleted.records), &context.local_work.layout);

@@ -82,6 +82,10 @@ impl BackupNode for NodeContext {
         Ok(super::copy_checks::make_room(self, folder, needed)?)
     }
 
+    fn check_room(&self, folder: &Path, needed: DiskAmount) -> anyhow::Result<()> {
+        Ok(super::copy_checks::check_room_for(self, folder, needed)?)
+    }
+
     fn open_state(&self, id: &InstanceId) -> anyhow::Result<OpenFolder> {
         super::standby_source::open_source(self, id)
     }

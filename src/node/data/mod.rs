@@ -15,6 +15,7 @@ pub(super) mod move_source;
 pub(super) mod move_target;
 mod pass_stream;
 pub(super) mod prepare_data;
+pub(super) mod restore_rehearsal;
 pub(super) mod stack_volumes;
 pub(super) mod standby_copies;
 mod standby_moves;

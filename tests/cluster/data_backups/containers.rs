@@ -86,7 +86,7 @@ fn a_new_cluster_does_not_start_on_the_outdated_folder_beside_the_compose_file()
     await_log(&new, "folder-data", "outdated\n");
     new.expect_text(
         "state shop.stack/0 --restore latest --dry-run",
-        "shop.stack/0 would start on the backup of",
+        "shop.stack/0 will start on the backup ",
     );
     new.await_success("state shop.stack/0 --restore latest --confirm shop.stack/0");
     await_log(&new, "folder-data", "outdated\nstarted\nstarted\n");

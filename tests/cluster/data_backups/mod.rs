@@ -170,7 +170,7 @@ fn the_cockpit_backs_up_and_restores_by_keys() {
     screen = Screen::of(&["--data-dir", cluster.data(0).to_str().unwrap()], cluster.dir.path());
     screen.shows("HEALTHY");
     screen.press("b\r1");
-    screen.shows("would start on");
+    screen.shows("will start on the backup");
     screen.press("db/0\x18");
     await_file(&folder.join("starts"), "found \nfound precious\n");
 }
@@ -201,7 +201,11 @@ fn a_drill_writes_nothing_and_a_restore_in_doubt_stops_nothing() {
     first.expect_text(PUT_SECRET, "backups ignore AWS_REGION");
     first.expect_failure("state db/0 --restore latest --confirm db/0", "wrong password");
     put_secret(&first);
-    first.expect_failure("state db/0 --restore 00000000 --confirm db/0", "has no backup 00000000");
+    let [planned, refused] = ["--dry-run", "--confirm db/0"].map(|mode| {
+        let output = first.typed_command(&format!("state db/0 --restore 00000000 {mode}")).output().unwrap();
+        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+    });
+    assert!(planned == refused && refused.1.contains("has no backup 00000000"), "{planned:?}, {refused:?}");
     assert_eq!(run_restic(&repository, &["list", "snapshots"]).lines().count(), 1);
 
     fs::write(folder_of_drill.join("note"), "moved").unwrap();

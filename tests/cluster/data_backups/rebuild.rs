@@ -39,7 +39,7 @@ pub fn rebuild_lost_cluster(lost: Cluster) {
     lost.put(0, "colour", "green");
     let colour = lost.get(0, "colour");
     lost.done(0, &["settings", "set", &format!("backup.repository={place}")]);
-    await_first_backup(&lost, "db/0");
+    let backup = await_first_backup(&lost, "db/0");
     await_some("the cluster's snapshot is stored", || {
         let status = lost.json(0, &["status"])?;
         let repository = &status["cluster"]["backup_repository"];
@@ -57,6 +57,9 @@ pub fn rebuild_lost_cluster(lost: Cluster) {
     fs::create_dir_all(new.data(0)).unwrap();
     fs::copy(new.file(0), config_file(&new.data(0))).unwrap();
     let line = format!("init --no-install --address 127.0.0.1 --restore {place} --env-file backup.env");
+    let planned = new.typed_command(&format!("{line} --dry-run -o json")).output().unwrap();
+    let plan: Value = serde_json::from_slice(&planned.stdout).unwrap_or_else(|_| panic!("{planned:?}"));
+    assert_eq!(plan["way_back"]["data"][0]["backup"], backup.as_str(), "{plan}");
     let unconfirmed = new.typed_command(&line).output().unwrap();
     assert!(!unconfirmed.status.success() && !new.data(0).join("raft").exists(), "{unconfirmed:?}");
     let confirmed = new.typed_command(&format!("{line} --confirm {name}")).output().unwrap();

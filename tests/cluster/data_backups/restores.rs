@@ -93,6 +93,8 @@ fn root_a_backup_that_does_not_fit_beside_the_data_is_refused_until_they_may_be_
     fs::write(folder.join("large"), vec![1; 30 << 20]).unwrap();
     let pid = cluster.running(0, "db", 1)[0]["pid"].clone();
 
+    cluster.expect_failure(&format!("{RESTORE} --dry-run"), "add --erase-first");
+    cluster.expect_text(&format!("{RESTORE} --erase-first --dry-run"), "will start on the backup");
     cluster.expect_failure(&format!("{RESTORE} --wait"), "add --erase-first");
     assert_eq!(cluster.running(0, "db", 1)[0]["pid"], pid);
 

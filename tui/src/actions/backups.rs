@@ -101,8 +101,6 @@ pub(crate) fn ask_restore(app: &mut App, instance: &str, backup: &DataBackupView
     };
     let name = name_backup_unit(&view, data);
     let time = app.clock.date_time(backup.moment().round_end());
-    let start = app.clock.date_time(backup.at);
-    let verb = if backup.moment().is_long() { "may" } else { "will" };
     let origin = if backup.other_cluster.is_some() { ", made by another cluster" } else { "" };
     let what = format!("restore {name} from the backup of {time}{origin}");
     let id = backup.id.to_string();
@@ -116,13 +114,10 @@ pub(crate) fn ask_restore(app: &mut App, instance: &str, backup: &DataBackupView
     } else {
         name.to_owned()
     };
-    let notes = vec![
-        (format!("{name} {verb} lack everything written since {start}"), TextRole::Critical),
-        (
-            format!("{stopped} will be stopped for the restore; the current data are put aside"),
-            TextRole::Base,
-        ),
-    ];
+    let notes = vec![(
+        format!("{stopped} will be stopped for the restore; the current data are put aside"),
+        TextRole::Base,
+    )];
     let mut dialog =
         Dialog::new(format!("RESTORE {name}"), Confirmation::TypeName, Chord::ENTER, vec![action]);
     dialog.name_to_type = name.to_owned();

@@ -173,7 +173,7 @@ fn ask_way_back(app: &mut App, project: &GroupName, by: Chord) -> Result<(), Str
     let words = vec!["rollback".to_owned(), list.name.clone(), "--to".to_owned(), to.to_string()];
     let shell_line = format!("quorate {}", words.join(" "));
     let action = ConfirmedAction::Program { what, shell_line, words, has_plan: true };
-    let data = format!("No step runs and no data change, so release {to} has to work with the present data.");
+    let data = format!("Release {to} has to work with the data that the plan names.");
     let mut dialog = Dialog::new(format!("ROLL BACK {project}"), Confirmation::PressY, by, vec![action])
         .with_section("DATA", vec![(data, TextRole::Notice)]);
     dialog.name_to_type = project.to_string();

@@ -1,0 +1,169 @@
+//! The one wording of a way back.
+
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::job::format_utc;
+use quorate_model::units::WallMs;
+
+use super::{DataDoubt, LeftBehindData, PlannedData, PlannedRun, PlannedSource, WayBackKind, WayBackPlan};
+
+/// A list names this many items, and only counts the rest. The JSON has all of them.
+const MAX_LISTED: usize = 20;
+
+/// One sentence of a plan, without its full stop.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WayBackLine {
+    pub text: String,
+    /// True if it concerns writes that will be missing.
+    pub warns: bool,
+}
+
+fn join_some(items: &[String]) -> String {
+    let named = items[..items.len().min(MAX_LISTED)].join(", ");
+    match items.len().saturating_sub(MAX_LISTED) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
+fn name_data(owner: &SlotId, path: Option<&String>) -> String {
+    path.map_or_else(|| owner.to_string(), |path| format!("{path} of {owner}"))
+}
+
+fn locate(node: Option<&NodeId>) -> String {
+    node.map(|node| format!(" on {node}")).unwrap_or_default()
+}
+
+/// People get whole seconds, rounded so that the sentence stays true.
+fn format_start(at: WallMs) -> String {
+    format_utc(WallMs(at.0 / 1_000 * 1_000))
+}
+
+fn format_end(at: WallMs) -> String {
+    format_utc(WallMs(at.0.div_ceil(1_000).saturating_mul(1_000)))
+}
+
+impl WayBackPlan {
+    pub fn describe(&self) -> Vec<WayBackLine> {
+        let inform = |text| WayBackLine { text, warns: false };
+        let warn = |text| WayBackLine { text, warns: true };
+        let is_plain =
+            |data: &&PlannedData| data.source == PlannedSource::Newest && data.instead_of.is_none();
+        let mut lines = Vec::from_iter(self.describe_runs().map(inform));
+        lines.extend(self.data.iter().filter(|data| !is_plain(data)).map(|data| warn(data.describe())));
+        let has_exception = |data: &PlannedData| {
+            data.path.is_none()
+                && self
+                    .data
+                    .iter()
+                    .any(|other| other.owner == data.owner && other.source != PlannedSource::Newest)
+        };
+        let newest = Vec::from_iter(self.data.iter().filter(is_plain).map(|data| {
+            let rest = if has_exception(data) { "the rest of " } else { "" };
+            format!("{rest}{}", name_data(&data.owner, data.path.as_ref()))
+        }));
+        if !newest.is_empty() {
+            lines.push(inform(format!("the newest data stay in use for {}", join_some(&newest))));
+        }
+        lines.extend(self.left_behind.iter().map(|left| warn(left.describe())));
+        lines
+    }
+
+    fn describe_runs(&self) -> Option<String> {
+        let steps = if self.kind == WayBackKind::Rollback { ", and no step is repeated" } else { "" };
+        match &self.runs[..] {
+            [] => None,
+            [PlannedRun { name, release: Some(number), .. }] => {
+                Some(format!("{name} will run release {number}{steps}"))
+            }
+            [PlannedRun { name, version: Some(version), .. }] => {
+                Some(format!("{name} will run version {version} again"))
+            }
+            [_] if !matches!(self.kind, WayBackKind::Recovery | WayBackKind::Rebuild) => None,
+            runs => {
+                let name_run = |run: &PlannedRun| match run.release {
+                    Some(number) => format!("release {number} of {}", run.name),
+                    None => run.name.clone(),
+                };
+                Some(format!(
+                    "the cluster will run {}",
+                    join_some(&Vec::from_iter(runs.iter().map(name_run)))
+                ))
+            }
+        }
+    }
+}
+
+impl PlannedData {
+    /// The sentence for data other than those that simply stay.
+    pub fn describe(&self) -> String {
+        let Self { owner, path, node, .. } = self;
+        let place = locate(node.as_ref());
+        let source = match self.source {
+            PlannedSource::Newest => {
+                let abandoned = self.instead_of.as_deref().unwrap_or_default();
+                let kept = path.as_deref().unwrap_or_default();
+                return format!(
+                    "{owner} keeps its newest data in {kept}{place}, and does not return to {abandoned}"
+                );
+            }
+            PlannedSource::Unknown => {
+                let why =
+                    self.doubt.as_ref().map(|doubt| doubt.describe(owner, node.as_ref())).unwrap_or_default();
+                return format!(
+                    "it is not known which data {} will get: {why}",
+                    name_data(owner, path.as_ref())
+                );
+            }
+            PlannedSource::Empty => return format!("{owner} will start on an empty folder"),
+            PlannedSource::Backup => {
+                self.backup.map_or_else(|| "a backup".to_owned(), |id| format!("the backup {id}"))
+            }
+            PlannedSource::StandbyCopy => format!("the standby copy{place}"),
+            PlannedSource::OlderCopy => format!("the older copy{place}"),
+        };
+        let part = path.as_ref().map(|path| format!(" for {path}")).unwrap_or_default();
+        let moment = match (self.earliest.map(format_start), self.latest.map(format_end)) {
+            (Some(start), Some(end)) => format!(", with every write before {start} and none after {end}"),
+            (Some(start), None) => format!(", with every write before {start} and perhaps later ones"),
+            (None, Some(end)) => format!(", with no write after {end}"),
+            (None, None) => ", whose age is not known".to_owned(),
+        };
+        format!("{owner} will start on {source}{part}{moment}")
+    }
+}
+
+impl DataDoubt {
+    fn describe(&self, owner: &SlotId, node: Option<&NodeId>) -> String {
+        match self {
+            Self::NewestOutOfReach => {
+                format!("the newest are out of reach; `quorate state {owner}` shows the choices")
+            }
+            Self::Election => "its remaining members have to elect a primary".to_owned(),
+            Self::Unreported => {
+                let last =
+                    node.map(|node| format!(", and they were last recorded on {node}")).unwrap_or_default();
+                format!("the nodes have yet to report what they have{last}")
+            }
+            Self::OpenChoice => "an earlier choice of other data is still in progress".to_owned(),
+            Self::FolderOfCopy => {
+                "it goes back with the copy only if a restore has replaced it since".to_owned()
+            }
+            Self::UnreadRepository => {
+                "it will start on the newest backup that qualifies, and its repository has not been read"
+                    .to_owned()
+            }
+            Self::NoBackup(why) => format!("it will wait for a choice, because {why}"),
+        }
+    }
+}
+
+impl LeftBehindData {
+    fn describe(&self) -> String {
+        let data = name_data(&self.owner, self.path.as_ref());
+        let place = locate(self.node.as_ref());
+        match self.since {
+            Some(since) => format!("left behind{place}: the writes to {data} since {}", format_start(since)),
+            None => format!("left behind{place}: the newest data in {data}"),
+        }
+    }
+}
