@@ -54,8 +54,12 @@ impl State {
         releases: &[&ReleaseMembers],
         is_redeployed: bool,
     ) -> Result<Vec<KeptMount>, Rejection> {
+        let mut kept = self.follow_passed_data(members, releases)?;
+        for (name, member) in members.iter_mut() {
+            let now = self.services.get(name).map(|service| &*service.spec);
+            kept.iter().try_for_each(|mount| mount.redirect(Arc::make_mut(&mut member.spec), now))?;
+        }
         let wanted = members.clone();
-        let mut kept = Vec::new();
         let mut successors = BTreeMap::new();
         let mut has_host_data = false;
         for (name, member) in members.iter_mut() {
@@ -108,6 +112,46 @@ impl State {
         Ok(kept)
     }
 
+    /// The moves that another service has made of data which it had taken over from a member of `wanted`.
+    fn follow_passed_data(
+        &self,
+        wanted: &ReleaseMembers,
+        releases: &[&ReleaseMembers],
+    ) -> Result<Vec<KeptMount>, Rejection> {
+        let mut moves = Vec::new();
+        for (index, members) in releases.iter().enumerate() {
+            for (name, heir) in members.iter() {
+                let is_inherited = |storage: &Storage| {
+                    wanted.values().any(|member| writes(&member.spec, storage))
+                        && wanted.get(name).is_none_or(|own| !writes(&own.spec, storage))
+                        && members.iter().all(|(other, it)| {
+                            !wanted.get(other).is_some_and(|then| writes(&then.spec, storage))
+                                || !writes(&it.spec, storage)
+                        })
+                };
+                if !heir.spec.list_data_mounts().iter().any(|(_, storage)| is_inherited(storage)) {
+                    continue;
+                }
+                let later = self.list_later_versions(
+                    &heir.spec,
+                    &ReleaseMembers::new(),
+                    &releases[index + 1..],
+                    true,
+                );
+                let history = MountHistory {
+                    later: &later,
+                    ledger: self.find_ledger(&heir.spec),
+                    has_passed_on: &|_| false,
+                };
+                let kept = history.keep_newest(&mut ServiceSpec::clone(&heir.spec))?;
+                moves.extend(
+                    kept.into_iter().filter(|mount| mount.abandoned.as_ref().is_some_and(is_inherited)),
+                );
+            }
+        }
+        Ok(moves)
+    }
+
     /// Follows a member through later releases, also under a new name, up to the version that is deployed now.
     fn list_later_versions(
         &self,
@@ -145,7 +189,11 @@ impl State {
             None => changed.find(|new| is_renamed(last, new)),
         };
         later.extend(unfinished.and_then(|spec| Some((spec.clone(), self.judge_unfinished_use(spec)?))));
-        for (spec, _) in &mut later {
+        for (spec, usage) in &mut later {
+            // A service that is gone has no data at a path that it had only added.
+            if stored.is_none() && *usage == MountUse::Released {
+                *usage = MountUse::Healthy;
+            }
             *spec = self.drop_returning_mounts(spec, &earlier.name, wanted);
         }
         later

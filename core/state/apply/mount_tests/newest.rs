@@ -182,27 +182,47 @@ fn the_backups_and_the_pin_of_a_stack_follow_the_folder_that_is_kept() {
     }
 }
 
-#[test]
-fn a_service_that_only_reads_the_data_follows_their_writer() {
-    let deploy = |tag: u32, folder: &str| {
-        let specs = [("shop-db", ""), ("shop-report", ":ro")].map(|(name, mode)| {
-            let keys = format!("image: 'db:{tag}', mounts: ['{folder}:/data{mode}']");
-            let text = format!("name: {name}\ngroup: shop\nexecutor: docker\nspec: {{{keys}}}");
-            Arc::new(parse_service(&text, &SpecDefaults::default()).unwrap())
-        });
-        specs.to_vec()
-    };
+/// Deploys each list of services and their mounts as a release, and rolls back to the first. Returns that file of `name`.
+fn return_to_first(releases: &[&[(&str, &str)]], name: &str) -> String {
     let mut cluster = Cluster::of(&["n1"]);
     cluster.ok(Command::RaiseLevel { to: FeatureLevel::NEWEST });
-    cluster.ok(Command::DeployServices { specs: deploy(1, "/srv/a") });
-    cluster.ok(Command::DeployRelease {
-        specs: deploy(2, "/srv/b"),
-        order: Box::new(ReleaseOrder::new(shop())),
-    });
-    for step in [ReleaseStep::Prepared, ReleaseStep::Through(vec![service(DB), service("shop-report")])] {
-        cluster.ok(Command::AdvanceRelease { project: shop(), number: 2, step });
+    for (number, members) in (1..).zip(releases) {
+        let specs = Vec::from_iter(members.iter().map(|(name, mounts)| {
+            let keys = format!("image: '{name}:{number}', mounts: [{mounts}]");
+            let text = format!("name: {name}\ngroup: shop\nexecutor: docker\nspec: {{{keys}}}");
+            Arc::new(parse_service(&text, &SpecDefaults::default()).unwrap())
+        }));
+        if number == 1 {
+            cluster.ok(Command::DeployServices { specs });
+            continue;
+        }
+        cluster.ok(Command::DeployRelease { specs, order: Box::new(ReleaseOrder::new(shop())) });
+        let through = ReleaseStep::Through(members.iter().map(|(name, _)| service(name)).collect());
+        for step in [ReleaseStep::Prepared, through] {
+            cluster.ok(Command::AdvanceRelease { project: shop(), number, step });
+        }
     }
-    cluster.ok(roll_back("shop", None));
-    let report = cluster.state.services.get(&service("shop-report")).unwrap().spec.to_yaml();
-    assert!(report.contains("db:1") && report.contains("/srv/b") && !report.contains("/srv/a"), "{report}");
+    cluster.ok(roll_back("shop", Some(1)));
+    let file = cluster.state.services.get(&service(name)).unwrap().spec.to_yaml();
+    assert!(file.contains(&format!("{name}:1")), "{file}");
+    file
+}
+
+#[test]
+fn a_service_that_only_reads_the_data_follows_their_writer() {
+    let first = [("db", "'/srv/a:/data'"), ("report", "'/srv/a/out:/in:ro'")];
+    let second = [("db", "'/srv/b:/data'"), ("report", "'/srv/b/out:/in:ro'")];
+    let file = return_to_first(&[&first, &second], "report");
+    assert!(file.contains("/srv/b/out") && !file.contains("/srv/a"), "{file}");
+}
+
+#[test]
+fn data_return_to_their_earlier_writer_from_where_another_one_has_moved_them() {
+    let first = [("db", "'/srv/a:/data'"), ("web", "")];
+    let passed = [("db", ""), ("web", "'/srv/a:/files'")];
+    let moved = [("db", ""), ("web", "'/srv/b:/files'")];
+    let file = return_to_first(&[&first, &passed, &moved], "db");
+    assert!(file.contains("/srv/b") && !file.contains("/srv/a"), "{file}");
+    let file = return_to_first(&[&first, &passed, &moved], "web");
+    assert!(!file.contains("/srv/"), "{file}");
 }
