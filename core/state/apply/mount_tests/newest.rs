@@ -165,7 +165,8 @@ fn the_backups_and_the_pin_of_a_stack_follow_the_folder_that_is_kept() {
         move |spec: &mut ServiceSpec| {
             let pin = Constraint { attribute: "node".to_owned(), equal: true, value: node.to_owned() };
             if let Some(stack) = &mut spec.stack {
-                let folder = OwnFolder { name: "data".to_owned(), path: path.to_owned() };
+                let folder =
+                    OwnFolder { name: "data".to_owned(), path: path.to_owned(), ..OwnFolder::default() };
                 Arc::make_mut(stack).folders = vec![folder];
                 spec.placement.constraints = vec![pin];
             }
