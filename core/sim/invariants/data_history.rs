@@ -12,8 +12,6 @@ use quorate_state::{PendingData, State};
 
 use crate::ground_truth::TrueEvent;
 use crate::host::SimHost;
-use crate::host::context::SimContext;
-use crate::host::copy_records::CopyTruth;
 use crate::host::folders::Writes;
 use crate::host::process::SimProcess;
 
@@ -63,7 +61,7 @@ pub(super) struct DataHistory {
 }
 
 impl DataHistory {
-    pub(super) fn observe_event(&mut self, truth: &TrueEvent, hosts: &[SimHost], ctx: &SimContext) {
+    pub(super) fn observe_event(&mut self, truth: &TrueEvent, hosts: &[SimHost], now_us: u64) {
         match truth {
             TrueEvent::Spawned { host, process } if process.spec.state.dir.is_some() => {
                 self.observe_start(*host, process);
@@ -80,7 +78,7 @@ impl DataHistory {
                     // Without its folder, which was wiped, the end is at most one event ago.
                     let saved = hosts[*host].disk.folders.writes_in_place(&process.slot);
                     let is_saved = saved.writer == process.serial;
-                    newest.writes = if is_saved { saved } else { Writes::of_process(process, ctx.now_us) };
+                    newest.writes = if is_saved { saved } else { Writes::of_process(process, now_us) };
                 }
             }
             TrueEvent::Committed { state, entry, events } => {
@@ -137,7 +135,7 @@ impl DataHistory {
                     }
                 }
                 self.observe_generations(state);
-                self.observe_recovery(state, hosts, &ctx.copy_truth);
+                self.observe_recovery(state, hosts);
                 self.state = Some((**state).clone());
             }
             _ => {}
@@ -202,8 +200,7 @@ impl DataHistory {
 
     /// A recovery is an operator's entry too. It gives up the writes that it has forgotten only if it has forgotten their
     /// service, or if a generation is granted while their node cannot report them: it is lost, unknown or wiped.
-    /// It also gives up the writes that a revert has undone, if it has lost the count that would show the revert.
-    fn observe_recovery(&mut self, state: &State, hosts: &[SimHost], copies: &CopyTruth) {
+    fn observe_recovery(&mut self, state: &State, hosts: &[SimHost]) {
         let now = state.current_token();
         // Existing data have the lowest epoch even if there has been no recovery.
         let is_from_before = |newest: &&NewestWrites| {
@@ -222,12 +219,9 @@ impl DataHistory {
                     || folders.iter().all(|(folder, _)| folder.writes.writer != newest.writes.writer)
             };
             let is_granted = pending.is_some_and(|pending| pending.generation == now);
-            let is_revert_hidden = state.copy_count(slot).expected == 0
-                && copies.is_reverted(slot, host.disk.folders.writes_in_place(slot));
             if !state.services.contains_key(&slot.service)
                 || !state.records_data()
                 || (is_forgotten && is_granted && is_out_of_reach())
-                || is_revert_hidden
             {
                 history.give_up(now);
             }

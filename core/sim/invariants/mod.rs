@@ -225,7 +225,7 @@ impl InvariantCheckers {
             let real = copy_trust::check_no_false_revert(&ctx.copy_truth, state);
             self.name_breach("only_a_revert_is_taken_for_one", real)?;
         }
-        self.data.observe_event(event, hosts, ctx);
+        self.data.observe_event(event, hosts, ctx.now_us);
         self.minimum.observe_event(event, hosts, ctx.now_us);
         self.fence_attempts.observe_event(event, ctx.now_us);
         self.views.past.observe_event(event, ctx.now_us);
