@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::data_backup::WantedBackup;
 use crate::ids::{Epoch, OperationId, Revision, SlotId, Token};
-use crate::standby::StandbyReport;
+use crate::standby::{NumberReport, StandbyReport};
 use crate::survey::CopyReport;
 use crate::units::WallMs;
 
@@ -129,6 +129,8 @@ pub struct DataReport {
     pub standbys: Vec<StandbyReport>,
     /// What the planner needs to know before it has data copied.
     pub copying: Option<CopyReport>,
+    /// What shows whether a standby copy is ahead of its source.
+    pub numbers: NumberReport,
 }
 
 impl DataReport {

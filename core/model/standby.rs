@@ -11,6 +11,9 @@
 //! in each boot, each widened by the error that the kernel vouches for. A clock that is merely set proves nothing.
 //! Without both readings, or after a recovery of the cluster, the loss is unknown, and an operator decides.
 
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{BootId, Epoch, SlotId, Token};
@@ -33,6 +36,66 @@ pub struct StandbyRecord {
     pub bytes: u64,
     /// The longest span of writes that the copy can lack. Known once the generation's claim has ended.
     pub loss: Option<Millis>,
+    /// The number that the source gave the copy, or 0 if it gave none. It is stored after the fields that earlier
+    /// releases read.
+    #[serde(skip)]
+    pub number: u64,
+}
+
+/// The bits of a copy's number that count. Those above them name the epoch, for a generation that outlives its own.
+const COUNT_BITS: u32 = 40;
+
+/// A point in the history of a slot's data: the moment of one standby copy. Later points are greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct CopyNumber {
+    pub generation: Token,
+    /// 0 before the generation's first copy.
+    pub number: u64,
+}
+
+impl CopyNumber {
+    /// The point from which a generation counts in this epoch. An instance that runs on through a recovery thus never
+    /// repeats a number that the lost part of the log had given out.
+    pub fn first_in(epoch: Epoch, generation: Token) -> Self {
+        Self { generation, number: if generation.epoch < epoch { epoch.0 << COUNT_BITS } else { 0 } }
+    }
+
+    /// The recovery epoch in which the copy was counted.
+    pub fn epoch(self) -> Epoch {
+        self.generation.epoch.max(Epoch(self.number >> COUNT_BITS))
+    }
+
+    /// True if both belong to one count: that of one generation in one epoch.
+    pub fn shares_count_with(self, other: Self) -> bool {
+        self.generation == other.generation && self.epoch() == other.epoch()
+    }
+
+    /// A point that no copy of the same count exceeds.
+    #[must_use]
+    pub fn end_of_count(self) -> Self {
+        Self { number: self.number | ((1 << COUNT_BITS) - 1), ..self }
+    }
+}
+
+impl Ord for CopyNumber {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (self.epoch(), self.generation, self.number).cmp(&(other.epoch(), other.generation, other.number))
+    }
+}
+
+impl PartialOrd for CopyNumber {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// The numbers on one node's disks.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct NumberReport {
+    /// The last copy that was read from each state folder in place. A number that cannot be read is left out.
+    pub sources: BTreeMap<SlotId, CopyNumber>,
+    /// The standby copies, also of slots for which the node is no standby.
+    pub copies: BTreeMap<SlotId, CopyNumber>,
 }
 
 /// A reading of a clock that a time service keeps synchronised.
@@ -47,6 +110,10 @@ pub struct ProvenTime {
 }
 
 impl StandbyRecord {
+    pub fn copy_number(&self) -> Option<CopyNumber> {
+        (self.number > 0).then_some(CopyNumber { generation: self.generation, number: self.number })
+    }
+
     /// The greatest age that the copy can have at a reading in a later boot. `None` if `then` is not from the copy's
     /// boot, or if the readings contradict the order of the boots.
     pub fn bound_age(&self, then: &ProvenTime, now: &ProvenTime) -> Option<Millis> {
@@ -126,6 +193,7 @@ mod tests {
             taken_at: WallMs(0),
             bytes: 0,
             loss: None,
+            number: 0,
         };
         let now = read("second", 50, 9_200);
         assert_eq!(held.bound_age(&then, &now), Some(Millis(240)));

@@ -130,6 +130,8 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     // Before the confirmations and grants, so that `apply` refuses a failover of this pass to a suspect copy.
     data::copy_trust::record_missed_writes(&mut ctx);
     data::records::discover_data(&mut ctx);
+    // Before the confirmations, so that `apply` refuses one for data that are older than their copy.
+    data::copy_numbers::compare_copies(&mut ctx);
     releases::image_traits::adopt_image_volumes(&mut ctx);
     moves::migration::drive_migrations(&mut ctx);
     // After the migrations, so that a folder is not confirmed in the pass that rolls its move back.

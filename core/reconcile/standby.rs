@@ -79,6 +79,18 @@ impl<'a> StandbyRules<'a> {
     ) -> Option<StandbyStep<'a>> {
         lease.filter(|lease| lease.is_live(self.now) && self.state.revision >= lease.revision)?;
         let is_assigned = self.state.standby_nodes(slot).contains(self.me);
+        if let Some(copy) = held.and_then(StandbyRecord::copy_number) {
+            if self.state.is_copy_displaced(slot, self.me, copy) {
+                return Some(StandbyStep::PutAside);
+            }
+            // Only a copy that stays where it is has a number for the leader to compare.
+            if !self.state.covers_slot(slot)
+                || self.state.is_copy_ahead(slot, copy)
+                || self.state.may_undo_revert(slot, copy)
+            {
+                return None;
+            }
+        }
         if is_assigned && self.state.may_need_standby_copies(slot) {
             return None;
         }
@@ -88,7 +100,7 @@ impl<'a> StandbyRules<'a> {
         if !is_assigned {
             return Some(StandbyStep::Erase);
         }
-        let home = self.find_source(slot)?;
+        let home = self.find_source(slot).filter(|_| !self.state.awaits_earlier_copies(slot))?;
         let every = growth.limit_interval(self.state.standby_policy(slot)?.every);
         let age =
             held.filter(|held| held.generation == home.generation).and_then(|held| self.measure_age(held));
@@ -130,6 +142,7 @@ impl<'a> StandbyRules<'a> {
             taken_at: wall,
             bytes: 0,
             loss: self.state.has_generation_ended(slot, generation).then_some(Millis(0)),
+            number: 0,
         }
     }
 
@@ -187,8 +200,7 @@ impl<'a> StandbyRules<'a> {
 
     /// True unless newer data on a live node are known to continue the copy.
     fn is_worth_keeping(self, slot: &SlotId, held: &StandbyRecord, is_assigned: bool) -> bool {
-        // A recovery may have lost the count of the copies, and with it the only proof that their source has not gone
-        // back to a snapshot. Operators tend to revert hosts and recover the cluster on the same day.
+        // A recovery may have lost the count of the copies, and a copy of an earlier release has no number to compare.
         let is_forgotten = held.epoch != self.state.cluster.epoch;
         // The service was deleted, or this is an agent whose part says nothing about the slot any more.
         let Some(data) = self.state.data.get(slot) else { return true };
@@ -200,7 +212,11 @@ impl<'a> StandbyRules<'a> {
         });
         // A node that is still a standby puts such a copy aside when the next one has arrived.
         let is_ahead = self.state.find_copy_doubt(slot, self.me).is_some_and(|doubt| doubt.is_ahead);
+        let has_lost_writes = held.copy_number().is_some_and(|copy| {
+            self.state.is_copy_ahead(slot, copy) || self.state.is_copy_displaced(slot, self.me, copy)
+        });
         is_forgotten
+            || has_lost_writes
             || (is_ahead && !is_assigned)
             || self.state.may_need_standby_copies(slot)
             || newest < Some(held.generation)

@@ -46,7 +46,25 @@ pub(super) fn list_counted_slots(host: &SimHost, ctx: &SimContext) -> Vec<(SlotI
     in_place.map(|(slot, folder)| (slot.clone(), folder.mark.generation)).filter(is_counted).collect()
 }
 
-/// Leaves each folder with its mark, one write, and no number of a copy.
+/// Remembers the newest copy of each slot that is about to be reverted. Copies have numbers only from 0.14 on.
+pub(super) fn note_undone_writes(
+    hosts: &[SimHost],
+    ctx: &mut SimContext,
+    source: usize,
+    slots: &[(SlotId, Token)],
+) {
+    let is_current = hosts[source].node.as_ref().is_some_and(|node| node.state.numbers_copies());
+    for (slot, generation) in slots.iter().filter(|_| is_current) {
+        let copies = hosts.iter().filter_map(|host| host.disk.folders.standbys.get(slot));
+        let copies =
+            copies.filter(|copy| copy.record.generation == *generation).filter_map(|copy| copy.halves[0]);
+        let newest =
+            copies.map(|copy| copy.writes).filter(|writes| writes.last > 1).max_by_key(|writes| writes.last);
+        ctx.copy_truth.undone.extend(newest.map(|writes| (slot.clone(), writes)));
+    }
+}
+
+/// Leaves each folder with its mark, one write, and no counted copy.
 pub(super) fn revert_folders(host: &mut SimHost, ctx: &mut SimContext, slots: Vec<(SlotId, Token)>) {
     for (slot, generation) in slots {
         let Some(folder) = host.disk.folders.in_place.get_mut(&slot).filter(|folder| folder.writes.last > 1)
@@ -54,11 +72,11 @@ pub(super) fn revert_folders(host: &mut SimHost, ctx: &mut SimContext, slots: Ve
             continue;
         };
         folder.writes.last = 1;
-        host.disk.folders.copy_numbers.remove(&slot);
+        host.disk.folders.copy_numbers.insert(slot.clone(), (generation, 0));
         ctx.count_event(CoverageEvent::FoldersReverted);
         ctx.log_event(&host.name, format_args!("has the data of {slot} reverted"));
         ctx.copy_truth.reverted.insert((slot.clone(), generation), folder.writes);
-        ctx.copy_truth.undecided.insert(slot);
+        ctx.copy_truth.undecided.insert(slot, folder.writes);
     }
 }
 
@@ -87,14 +105,17 @@ mod tests {
     use crate::tests::finds_in;
     use crate::{PlantedBugs, SimOptions, run};
 
-    /// The service starts on the first host, and has its standby on the second.
-    fn deploy_store(max_loss: &str) -> Script {
+    fn build_deploy(every: &str, max_loss: &str) -> Command {
         let text = format!(
-            "{{name: store, state: {{dir: data, copies: 1, every: 500ms, max_loss: {max_loss}}}, stop: {{grace: 1s}}, \
+            "{{name: store, state: {{dir: data, copies: 1, every: {every}, max_loss: {max_loss}}}, stop: {{grace: 1s}}, \
              spec: {{command: [run]}}}}"
         );
-        let spec = Arc::new(parse_service(&text, &SpecDefaults::default()).unwrap());
-        Script::new(ClusterShape::default(), &[]).with_request(1_000, Command::Deploy { spec })
+        Command::Deploy { spec: Arc::new(parse_service(&text, &SpecDefaults::default()).unwrap()) }
+    }
+
+    /// The service starts on the first host, and has its standby on the second.
+    fn deploy_store(max_loss: &str) -> Script {
+        Script::new(ClusterShape::default(), &[]).with_request(1_000, build_deploy("500ms", max_loss))
     }
 
     fn to_options(script: Script) -> SimOptions {
@@ -111,9 +132,64 @@ mod tests {
     #[test]
     fn an_unnoticed_revert_is_found_also_while_the_standby_is_down() {
         let revert = || deploy_store("0s").with_fault(4_000, SimFault::RevertData { host: 0, ms: 500 });
-        assert_broken_only_by(BugKind::RevertGoesUnnoticed, revert(), "a_standby_copy_never_gets_older");
+        let stopped =
+            revert().with_request(3_500, Command::StopService { service: "store".parse().unwrap() });
+        assert_broken_only_by(BugKind::RevertGoesUnnoticed, stopped, "a_standby_copy_never_gets_older");
         let alone = revert().with_fault(4_000, SimFault::Reboot { host: 1, ms: 8_000 });
         assert_broken_only_by(BugKind::RevertGoesUnnoticed, alone, "nothing_starts_on_reverted_data_unasked");
+    }
+
+    #[test]
+    fn a_revert_that_a_recovery_hides_is_found() {
+        // The third host is cut off before the first copy is counted, and goes on alone.
+        let script = deploy_store("0s")
+            .with_fault(1_160, SimFault::ForcedQuorum { first: 2, ms: 2_500, crash: false })
+            .with_fault(3_500, SimFault::RevertData { host: 0, ms: 2_600 });
+        let options = SimOptions { faults_ms: 18_000, ..to_options(script) };
+        assert_eq!(run(1, &options).violations, []);
+        let planted_bugs = PlantedBugs::with_bug(BugKind::CopyCarriesNoNumber);
+        finds_in(&SimOptions { planted_bugs, ..options }, 4, &["no_newest_data_are_erased"]);
+    }
+
+    #[test]
+    fn reverts_around_a_recovery_break_no_invariant() {
+        let mut reverts = 0;
+        for seed in 0..12 {
+            let mut random = SimRandom::new(seed);
+            let at_ms = if random.has_chance(40) { 1_160 } else { random.draw_between(3_000, 6_000) };
+            let host = random.draw_index(3);
+            let ms = random.draw_between(2_500, 5_000);
+            let crash = random.has_chance(30);
+            let recovery = SimFault::ForcedQuorum { first: host, ms, crash };
+            let restart = Command::Restart { service: "store".parse().unwrap() };
+            let script = deploy_store(["0s", "30s", "all"][random.draw_index(3)])
+                .with_fault(at_ms, recovery)
+                .with_request(at_ms + random.draw_between(100, 4_000), restart)
+                .with_fault(at_ms + random.draw_between(1_500, 2_450), SimFault::RevertData { host: 0, ms });
+            let report = run(seed, &SimOptions { faults_ms: 18_000, ..to_options(script) });
+            assert_eq!(report.violations, [], "seed {seed}");
+            reverts += u32::from(report.counts.contains_key(&CoverageEvent::FoldersReverted));
+        }
+        assert!(reverts >= 4, "only {reverts} reverts");
+    }
+
+    #[test]
+    fn a_source_that_counts_a_copy_with_the_state_of_its_reverted_disk_is_found() {
+        // The entries before the deploy put a snapshot between the first start and the first copy.
+        let mut script = Script::new(ClusterShape::default(), &[]);
+        for step in 1..=33 {
+            script = script.with_request(
+                1_000 + step * 50,
+                Command::Cordon { node: "n3".parse().unwrap(), on: step % 2 == 0 },
+            );
+        }
+        let script = script
+            .with_request(3_000, build_deploy("200ms", "0s"))
+            .with_fault(3_360, SimFault::RevertData { host: 0, ms: 10 });
+        let options = to_options(script);
+        assert_eq!(run(1, &options).violations, []);
+        let planted_bugs = PlantedBugs::with_bug(BugKind::StaleSourceCounts);
+        finds_in(&SimOptions { planted_bugs, ..options }, 8, &["a_standby_copy_never_gets_older"]);
     }
 
     #[test]

@@ -123,6 +123,7 @@ pub(super) fn inject_fault(hosts: &mut [SimHost], ctx: &mut SimContext, fault: S
         SimFault::RevertData { host, ms } => {
             let slots = crate::copy_faults::list_counted_slots(&hosts[host], ctx);
             if !slots.is_empty() {
+                crate::copy_faults::note_undone_writes(hosts, ctx, host, &slots);
                 reboot_host(&mut hosts[host], ctx, ms);
                 crate::copy_faults::revert_folders(&mut hosts[host], ctx, slots);
             }

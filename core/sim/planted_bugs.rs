@@ -252,6 +252,10 @@ pub(super) enum BugKind {
     RevertGoesUnnoticed,
     /// A power cut takes the number of the last copy away.
     CopyNumberIsNotSynced,
+    /// A standby copy does not carry its number.
+    CopyCarriesNoNumber,
+    /// A node counts a copy before its State has caught up with the cluster.
+    StaleSourceCounts,
     /// A standby only updates a suspect copy, and calls it sound.
     SuspectCopyIsPatched,
     /// The leader does not wait for the kernel to remove an address.

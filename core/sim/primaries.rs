@@ -239,6 +239,20 @@ mod tests {
     }
 
     #[test]
+    fn keeping_a_restored_database_gives_up_the_earlier_data_of_members_that_have_not_started_since() {
+        let keep = Command::ChangeData("store/0".parse().unwrap(), DataChange::KeepCurrent);
+        let mut script = with_restore().with_request(12_000, keep);
+        for host in 0..3 {
+            script = script.with_fault(6_900, SimFault::EngineFails { host, ms: 9_000 });
+        }
+        let options =
+            SimOptions { script: Some(Arc::new(script)), faults_ms: 17_000, ..SimOptions::default() };
+        let outcome = run(FIRST_DATABASE_SEED, &options);
+        assert_eq!(outcome.violations, []);
+        assert!(outcome.counts[&CoverageEvent::FoldersErased] >= 3);
+    }
+
+    #[test]
     fn a_restore_holds_whichever_host_fails_on_the_way() {
         let mut restores = 0;
         for case in 0..18 {

@@ -28,6 +28,7 @@ pub struct ChangeTracker {
     runs: RecordTable<SlotId, SlotRuns>,
     data: RecordTable<SlotId, SlotData>,
     copy_trust: RecordTable<SlotId, crate::CopyTrust>,
+    copy_histories: RecordTable<SlotId, crate::CopyHistory>,
     patience: RecordTable<SlotId, crate::SlotPatience>,
     open_runs: RecordTable<RunKey, JobRun>,
     node_slots: RecordTable<ServiceName, crate::NodeSlots>,
@@ -123,6 +124,8 @@ impl ChangeTracker {
         self.data = state.data.clone();
         changes.slots.extend(state.copy_trust.changed_keys(&self.copy_trust).cloned());
         self.copy_trust = state.copy_trust.clone();
+        changes.slots.extend(state.copy_histories.changed_keys(&self.copy_histories).cloned());
+        self.copy_histories = state.copy_histories.clone();
         changes.slots.extend(state.patience.changed_keys(&self.patience).cloned());
         self.patience = state.patience.clone();
         self.services = state.services.clone();

@@ -11,8 +11,8 @@
 //! - A disk from before any standby's copy has a lower number, whether or not that standby can be asked.
 //! - A host that resumes with its memory has an old State too. `apply` refuses the copy that it wants to count.
 //!
-//! A recovery of the cluster may lower the count here. So a standby never updates a copy from before a recovery, but puts
-//! it aside.
+//! A recovery of the cluster may lower the count here. So each copy also carries its number, and `copy_history.rs`
+//! compares that.
 
 use std::collections::BTreeMap;
 
@@ -109,12 +109,5 @@ impl State {
             expected,
             found,
         })
-    }
-}
-
-impl CopyCount {
-    /// The number of the next copy. An attempt that was never recorded has used up its number too.
-    pub fn number_after(self, found: u64) -> u64 {
-        self.last.max(found).saturating_add(1)
     }
 }

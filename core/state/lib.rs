@@ -20,6 +20,7 @@ mod assets;
 mod audit;
 mod clones;
 mod cluster_backup;
+mod copy_history;
 mod copy_reuse;
 mod copy_trust;
 mod data;
@@ -95,6 +96,7 @@ pub use answer::{Answer, Rejection, Reply};
 pub use apply::{AppliedEntry, KvChange, limits};
 pub use audit::AuditRecord;
 pub use clones::HostMarks;
+pub use copy_history::{CopyFinding, CopyHistory};
 pub use copy_trust::{CopyCount, CopyDoubt, CopyTrust, MissedWriteRecord};
 pub use data::DataReadiness;
 pub use data_backups::{BackupMoments, BackupNeed};
@@ -270,6 +272,8 @@ pub struct State {
     pub standbys: RecordTable<SlotId, SlotStandbys>,
     /// The count of each slot's standby copies, and the doubts about them.
     pub copy_trust: RecordTable<SlotId, CopyTrust>,
+    /// Where each slot's earlier counts of standby copies have ended.
+    pub copy_histories: RecordTable<SlotId, CopyHistory>,
     /// The nodes whose disk trace has missed a write, until an operator acknowledges that.
     pub missed_writes: RecordTable<NodeId, MissedWriteRecord>,
     /// The backups of each slot's data.

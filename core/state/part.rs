@@ -174,6 +174,7 @@ impl PartSource {
             nodes,
             standbys: whole.standbys.select(slots.iter().copied()),
             copy_trust: whole.copy_trust.select(slots.iter().copied()),
+            copy_histories: whole.copy_histories.select(slots.iter().copied()),
             restore_requests: whole.restore_requests.select(with_members.iter().copied()),
             restores: whole.restores.select(with_members.iter().copied()),
             data_backups: whole.data_backups.select(with_members.iter().copied()),

@@ -72,6 +72,8 @@ pub struct PartUpdate {
     lost_data: RowChanges<SlotId, NodeId>,
     #[serde(deserialize_with = "deserialize_trailing")]
     restores: RowChanges<SlotId, super::SlotRestore>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    copy_histories: RowChanges<SlotId, super::CopyHistory>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -122,6 +124,7 @@ impl PartUpdate {
             patience: part.patience.changes_since(&sent.patience),
             data: part.data.changes_since(&sent.data),
             copy_trust: part.copy_trust.changes_since(&sent.copy_trust),
+            copy_histories: part.copy_histories.changes_since(&sent.copy_histories),
             standbys: part.standbys.changes_since(&sent.standbys),
             restore_requests: part.restore_requests.changes_since(&sent.restore_requests),
             restores: part.restores.changes_since(&sent.restores),
@@ -169,6 +172,7 @@ impl PartUpdate {
         part.stacks.apply_changes(self.stacks);
         part.backup_requests.apply_changes(self.backup_requests);
         part.copy_trust.apply_changes(self.copy_trust);
+        part.copy_histories.apply_changes(self.copy_histories);
         part.standbys.apply_changes(self.standbys);
         part.restore_requests.apply_changes(self.restore_requests);
         part.restores.apply_changes(self.restores);

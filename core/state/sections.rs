@@ -102,6 +102,7 @@ sections! {
     53 clones Written::IfUsed,
     45 standbys Written::IfUsed,
     54 copy_trust Written::IfUsed,
+    119 copy_histories Written::IfUsed,
     55 missed_writes Written::IfUsed,
     58 former_data Written::IfUsed,
     57 restore_requests Written::IfUsed,

@@ -290,7 +290,7 @@ fn instance_text(view: &ClusterView, data: &DataView) -> String {
         let (size, age) = size_and_age(view, Some(copy));
         let aside = copy.describe_emptied().or_else(|| copy.aside.then(|| "put aside".to_owned()));
         let notes: Vec<&str> = aside.as_deref().into_iter().chain(describe_trouble(copy)).collect();
-        let kind = if copy.reverted { "reverted" } else { copy.kind.name() }.to_owned();
+        let kind = data.name_kind(copy).to_owned();
         let path = copy.path.clone().unwrap_or_default();
         table.add_row([
             copy.node.to_string(),

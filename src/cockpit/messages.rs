@@ -106,6 +106,7 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
         | DataChange::CountCopy { .. }
         | DataChange::RecordCopyNumber { .. }
         | DataChange::RenewCopy { .. }
+        | DataChange::CompareCopies(_)
         | DataChange::AssignStandbys(_)
         | DataChange::AdoptImageVolumes(_)
         | DataChange::TakeStandby(_) => {

@@ -101,6 +101,8 @@ pub enum StandbyAnswer {
     NeedsManifest,
     /// Comes before `Complete`: at least this long passed between the request's arrival and the moment that the copy shows.
     FrozenAfter(Millis),
+    /// Comes before `Complete`, in a cluster of level 16: the number under which the copy was counted.
+    Number(u64),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

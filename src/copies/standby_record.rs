@@ -2,7 +2,7 @@
 //!
 //! Release 0.12 alternates between two folders, and reads these files after a downgrade. It ignores the end of the record
 //! and drops it when it writes one, so nothing there can be outdated. While a journal is pending, the record names the
-//! folder that does not exist, and that release sees no copy.
+//! folder that does not exist, and that release sees no copy. Release 0.13 ignores and drops the copy's number alike.
 
 use std::io;
 use std::io::ErrorKind::{InvalidData, NotFound};
@@ -67,14 +67,17 @@ impl RecordedCopy {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (side, record) = decode_message(bytes).ok()?;
         let end = decode_message::<(usize, StandbyRecord, RecordEnd)>(bytes).map(|whole| whole.2);
-        Self::from_stored(side, record, end.unwrap_or_default())
+        let number =
+            decode_message::<(usize, StandbyRecord, RecordEnd, u64)>(bytes).map_or(0, |whole| whole.3);
+        Self::from_stored(side, StandbyRecord { number, ..record }, end.unwrap_or_default())
     }
 
     fn read_second(holder: &OpenFolder) -> Option<Self> {
         let bytes = read_checked(holder, SECOND_RECORD_FILE).ok()?;
         let (side, record, manifest): SecondRecordStart = decode_message(&bytes).ok()?;
         let end = decode_message::<(SecondRecordStart, RecordEnd)>(&bytes).ok().map(|whole| whole.1);
-        let copy = Self::from_stored(side, record, end.unwrap_or_default())?;
+        let number = decode_message::<(SecondRecordStart, RecordEnd, u64)>(&bytes).map_or(0, |whole| whole.2);
+        let copy = Self::from_stored(side, StandbyRecord { number, ..record }, end.unwrap_or_default())?;
         // The caller notices a folder that a start has taken.
         let is_taken = holder.stat_entry(SIDES[copy.side]).is_err_and(|error| is_gone(&error));
         let is_current = digest_old_manifest(holder, copy.side) == manifest
@@ -87,8 +90,11 @@ impl RecordedCopy {
         let side = self.side ^ usize::from(self.end.is_pending);
         let old_manifest = digest_old_manifest(holder, self.side);
         let mut files = [
-            (SECOND_RECORD_FILE, encode_message(&(side, &self.record, old_manifest, self.end))),
-            (RECORD_FILE, encode_message(&(side, &self.record, self.end))),
+            (
+                SECOND_RECORD_FILE,
+                encode_message(&(side, &self.record, old_manifest, self.end, self.record.number)),
+            ),
+            (RECORD_FILE, encode_message(&(side, &self.record, self.end, self.record.number))),
         ];
         // A journal is kept only while the record is pending, so the second one must never be pending alone.
         if self.end.is_pending {
@@ -148,4 +154,28 @@ pub(crate) fn save_seal(holder: &OpenFolder, side: usize, seal: Seal) -> io::Res
         return Ok(());
     }
     write_checked(holder, &seal_name(side), &[&Sha256::digest(b"")[..], &seal[..]].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::standby_tests::build_record;
+
+    #[test]
+    fn both_records_keep_the_number_where_release_0_13_does_not_look() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join(SIDES[0])).unwrap();
+        let holder = OpenFolder::open(dir.path()).unwrap();
+        let record = StandbyRecord { number: 101, ..build_record(5) };
+        RecordedCopy { side: 0, record: record.clone(), end: RecordEnd::default() }.save(&holder).unwrap();
+        assert_eq!(RecordedCopy::read(&holder).unwrap().record, record);
+
+        let stored = read_checked(&holder, RECORD_FILE).unwrap();
+        let released: (usize, StandbyRecord, RecordEnd) = decode_message(&stored).unwrap();
+        write_checked(&holder, RECORD_FILE, &encode_message(&released)).unwrap();
+        assert_eq!(RecordedCopy::read(&holder).unwrap().record, build_record(5));
+
+        holder.remove_all(RECORD_FILE).unwrap();
+        assert_eq!(RecordedCopy::read(&holder).unwrap().record, record);
+    }
 }

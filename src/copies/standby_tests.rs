@@ -58,6 +58,7 @@ pub(crate) fn build_record(bytes: u64) -> StandbyRecord {
         taken_at: Default::default(),
         bytes,
         loss: None,
+        number: 0,
     }
 }
 

@@ -394,7 +394,7 @@ fn next_piece(
     loop {
         match next()? {
             StandbyAnswer::Piece(piece) => return Ok(Some(piece)),
-            StandbyAnswer::Working | StandbyAnswer::FrozenAfter(_) => {}
+            StandbyAnswer::Working | StandbyAnswer::FrozenAfter(_) | StandbyAnswer::Number(_) => {}
             StandbyAnswer::Complete => return Ok(None),
             StandbyAnswer::NeedsManifest => bail!("the source does not know the copy's manifest"),
         }

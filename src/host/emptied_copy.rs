@@ -245,6 +245,7 @@ mod tests {
             taken_at: WallMs(1_000_000),
             bytes: 9,
             loss: None,
+            number: 0,
         };
         EmptiedNote { generation: "0.7".parse().unwrap(), source, sizes, is_routine: false, is_checked }
     }

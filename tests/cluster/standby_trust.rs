@@ -127,7 +127,7 @@ fn reverted_data_wait_for_a_choice_and_never_replace_the_newer_copy() {
 }
 
 #[test]
-fn a_revert_that_a_restore_of_the_cluster_hides_leaves_the_newer_copy_aside() {
+fn a_revert_that_a_restore_of_the_cluster_hides_is_shown_by_the_number_of_the_copy() {
     let mut cluster = form_with_db("60s");
     write_orders(&cluster, N2, "Sunday");
     let saved = cluster.dir.path().join("saved").display().to_string();
@@ -147,8 +147,12 @@ fn a_revert_that_a_restore_of_the_cluster_hides_leaves_the_newer_copy_aside() {
         cluster.start(at, &[]);
         cluster.ready(at);
     }
+    // The instance has run on through the restore, so it is not stopped.
+    cluster.await_text("alerts", "without the newer standby copy on n3");
     await_copy(&cluster, "standby", "Monday");
-    await_copy(&cluster, "older", "Tuesday");
+    await_copy(&cluster, "left_behind", "Tuesday");
+    cluster.done(0, &["state", "db/0", "--use-copy", "n3", "--confirm", "db/0"]);
+    await_starts(&cluster, &["n2:", "n3:Tuesday"]);
 }
 
 #[test]

@@ -90,6 +90,7 @@ scenarios! {
     lost_data_are_given_up
     majority_lost
     minority_of_two
+    newer_copy_returns_late
     node_fenced
     older_copy_for_another_member
     older_copy_for_the_chosen_member
@@ -101,8 +102,10 @@ scenarios! {
     recovery_during_a_delete
     recovery_during_a_live_migration
     recovery_finds_unknown_work
+    recovery_hides_a_revert
     recovery_replays_the_log
     restore
+    reverted_data_are_left_behind
     reverted_log
     rolling_reboot
     rolling_restart
@@ -115,5 +118,6 @@ scenarios! {
     terms_changed_while_cut_off
     transfer_during_a_cut
     two_nodes_apart
+    unmarked_folders_after_an_upgrade
     wiped_voter
 }

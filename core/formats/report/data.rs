@@ -1,5 +1,6 @@
-//! How a node's report of its data is sent. It has four parts, of which a release reads the first few: the folders of
-//! deleted services (level 4), the state folders (level 8), the standby copies (level 10), and the surveys (level 11).
+//! How a node's report of its data is sent. It has five parts, of which a release reads the first few: the folders of
+//! deleted services (level 4), the state folders (level 8), the standby copies (level 10), the surveys (level 11), and
+//! the numbers of copies (level 16).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -37,6 +38,9 @@ impl<const PARTS: usize> DataForm<PARTS> {
         if PARTS > 3 {
             parts.serialize_element(&state.and_then(|report| report.copying.as_ref()))?;
         }
+        if PARTS > 4 {
+            parts.serialize_element(&state.map(|report| &report.numbers))?;
+        }
         parts.end()
     }
 
@@ -70,8 +74,9 @@ impl<'de> Visitor<'de> for PartsVisitor {
         let state = parts.next_element::<Option<(_, _)>>()?.flatten();
         let standbys = parts.next_element::<Vec<_>>()?.unwrap_or_default();
         let copying = parts.next_element::<Option<_>>()?.flatten();
+        let numbers = parts.next_element::<Option<_>>()?.flatten().unwrap_or_default();
         let state_folders =
-            state.map(|(folders, failures)| DataReport { folders, failures, standbys, copying });
+            state.map(|(folders, failures)| DataReport { folders, failures, standbys, copying, numbers });
         Ok(NodeData { keep_for, folders, state_folders })
     }
 }

@@ -109,6 +109,13 @@ fn each_level_of_a_data_report_adds_one_part() {
     assert_eq!(postcard::to_stdvec(&Message::<4>(data.clone().into())).unwrap(), bytes);
     assert_eq!(postcard::from_bytes::<Message<1>>(&bytes).unwrap().0.state_folders, None);
     assert_eq!(*postcard::from_bytes::<Message<4>>(&bytes).unwrap().0, data);
+
+    let mut numbered = data;
+    let copy = quorate_model::standby::CopyNumber { generation: "1.7".parse().unwrap(), number: 3 };
+    numbered.state_folders.as_mut().unwrap().numbers.copies.insert("db/0".parse().unwrap(), copy);
+    assert_eq!(postcard::to_stdvec(&Message::<4>(numbered.clone().into())).unwrap(), bytes);
+    let sent = postcard::to_stdvec(&Message::<5>(numbered.clone().into())).unwrap();
+    assert_eq!(*postcard::from_bytes::<Message<5>>(&sent).unwrap().0, numbered);
 }
 
 #[test]

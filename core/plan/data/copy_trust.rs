@@ -28,15 +28,21 @@ pub(crate) fn record_missed_writes(ctx: &mut PlanContext<'_>) {
 pub(crate) fn explain_revert(ctx: &PlanContext<'_>, slot: &SlotId) -> Option<WaitCause> {
     let state = ctx.state;
     let home = state.find_reverted_home(slot)?;
-    let find_copy =
-        |node: &NodeId| ctx.standby_copy(node, slot).filter(|copy| copy.generation == home.generation);
+    // The last report may be from before the revert.
+    let source =
+        ctx.find_source_number(slot, home).filter(|found| found.number < state.copy_count(slot).expected);
+    // A former standby may have a copy from before the snapshot.
+    let is_older = |node: &NodeId| ctx.find_copy_number(node, slot).is_some_and(|copy| Some(copy) <= source);
+    let find_copy = |node: &NodeId| {
+        ctx.standby_copy(node, slot).filter(|copy| copy.generation >= home.generation && !is_older(node))
+    };
     let is_up = |node: &NodeId| !ctx.is_lost(node) && ctx.data_report(node).is_some();
     let best = state
         .standby_nodes(slot)
         .iter()
         .filter(|node| ctx.node_record(node).is_some() && !state.is_copy_suspect(slot, node))
         .filter(|node| !is_up(node) || find_copy(node).is_some())
-        .max_by_key(|node| (is_up(node), find_copy(node).map(|copy| copy.taken_at)));
+        .max_by_key(|node| (is_up(node), find_copy(node).map(|copy| (copy.generation, copy.taken_at))));
     let detail = match best {
         Some(standby) => DataWait::Reverted {
             slot: slot.clone(),

@@ -1,6 +1,7 @@
 //! Keeps instances with their data: where the data are, their standby copies, and the room for them.
 
 pub(crate) mod conversion_checks;
+pub(crate) mod copy_numbers;
 pub(crate) mod copy_trust;
 pub(crate) mod data_move;
 pub(crate) mod data_placement;

@@ -11,6 +11,7 @@ use quorate_state::command::{Command, DataChange};
 use quorate_state::{DataHome, slot_range};
 
 use crate::context::PlanContext;
+use crate::data::copy_numbers::{has_new_finding, has_uncompared_copy};
 use crate::data::data_placement::{check_fits, is_briefly_away};
 use crate::data::joint_standbys::{find_chooser, find_root};
 use crate::placement::node_choice::{
@@ -66,6 +67,7 @@ pub(crate) fn assign_standbys(ctx: &mut PlanContext<'_>) {
         }
         let is_unsettled = ctx.check_usable(&home.node).is_err()
             || state.find_reverted_home(slot).is_some()
+            || has_uncompared_copy(ctx, slot)
             || service.deleting
             || ctx.has_used_token(slot)
             || ctx.is_moving(slot)
@@ -74,7 +76,7 @@ pub(crate) fn assign_standbys(ctx: &mut PlanContext<'_>) {
             continue;
         }
         let nodes = choose_standbys(ctx, slot, &service.spec, home, &counts);
-        if !nodes.iter().copied().eq(assigned) {
+        if !nodes.iter().copied().eq(assigned) && !has_new_finding(ctx, slot) {
             for node in nodes.iter().filter(|node| !assigned.contains(node)) {
                 *counts.entry(*node).or_default() += 1;
                 ctx.room.book_standby(slot, node);

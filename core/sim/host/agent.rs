@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use quorate_model::ids::{NodeId, RaftId};
-use quorate_model::observation::NodeReport;
+use quorate_model::observation::{NodeData, NodeReport};
 use quorate_model::units::BootMs;
 use quorate_state::{PartScope, PartSource, State};
 
@@ -67,7 +67,7 @@ impl SimNode {
         let is_agent = self.state.nodes.get(node).is_some_and(|record| record.facts.is_agent);
         let Some((session, report)) = memory.last_report(node).filter(|_| is_agent) else { return };
         let whole = Arc::new(self.state.clone());
-        let part = Arc::new(cut_part(ctx, &whole, report));
+        let part = Arc::new(cut_part(ctx, &whole, report, memory.folders.get(node).map(Arc::as_ref)));
         ctx.true_events.push(TrueEvent::PartSent {
             whole,
             part: part.clone(),
@@ -77,9 +77,11 @@ impl SimNode {
     }
 }
 
-fn cut_part(ctx: &SimContext, whole: &Arc<State>, report: &NodeReport) -> State {
-    let mut part =
-        PartSource::new(whole.clone()).cut_part(&report.node, &Arc::new(PartScope::of_report(report)));
+fn cut_part(ctx: &SimContext, whole: &Arc<State>, report: &NodeReport, data: Option<&NodeData>) -> State {
+    let mut scope = PartScope::of_report(report);
+    let reports = data.into_iter().flat_map(|data| &data.state_folders);
+    scope.slots.extend(reports.flat_map(|report| report.numbers.copies.keys()).cloned());
+    let mut part = PartSource::new(whole.clone()).cut_part(&report.node, &Arc::new(scope));
     if ctx.has_bug(BugKind::PartWithoutOperations) {
         part.operations = Default::default();
     }

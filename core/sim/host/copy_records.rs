@@ -13,8 +13,12 @@ pub(crate) struct CopyTruth {
     pub(crate) is_counted: bool,
     /// What each reverted folder holds, by its slot and generation.
     pub(crate) reverted: BTreeMap<(SlotId, Token), Writes>,
-    /// The slots that must not start on such a folder.
-    pub(crate) undecided: BTreeSet<SlotId>,
+    /// The slots that must not start on such a folder, with what it holds.
+    pub(crate) undecided: BTreeMap<SlotId, Writes>,
+    /// The newest standby copy at the time of a revert, until the cluster has told an operator of either.
+    pub(crate) undone: BTreeMap<SlotId, Writes>,
+    /// The highest generation of which a standby has stored a copy.
+    pub(crate) latest_copied: BTreeMap<SlotId, Token>,
     /// The missed write in each copy that a failover has put in place.
     pub(crate) damaged_takeovers: BTreeMap<(SlotId, Token), u64>,
     /// The missed writes that the log knew of while the slot's data were on that host.

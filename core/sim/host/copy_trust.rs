@@ -1,12 +1,13 @@
 //! How a simulated node counts standby copies and notices reverted data.
 
 use quorate_model::ids::{SlotId, Token};
+use quorate_model::standby::CopyNumber;
 use quorate_state::command::{Actor, Command, DataChange, Proposal};
 
 use crate::host::SimHost;
 use crate::host::context::SimContext;
 use crate::host::copy_records::CountedCopy;
-use crate::host::messages::{ProposalOrigin, SimMessage};
+use crate::host::messages::{ProposalOrigin, SimMessage, StandbyMessage};
 use crate::host::node_memory::SimNode;
 use crate::planted_bugs::BugKind;
 
@@ -38,7 +39,7 @@ impl SimNode {
         ctx: &mut SimContext,
         slot: &SlotId,
         generation: Token,
-        answers: Vec<(usize, SimMessage)>,
+        mut answers: Vec<(usize, SimMessage)>,
     ) {
         if !ctx.copy_truth.is_counted || !self.state.counts_copies() {
             return answers.into_iter().for_each(|(to, answer)| ctx.send_message(host.index, to, answer));
@@ -48,7 +49,20 @@ impl SimNode {
         }
         let count = self.state.copy_count(slot);
         let found = self.read_copy_number(host, ctx, slot).unwrap_or(count.expected);
-        let number = count.number_after(found);
+        let now = host.clock_at(ctx.now_us);
+        let lease = self.lease_holder.lease();
+        let has_caught_up = lease
+            .is_some_and(|lease| lease.is_live(now) && self.state.revision >= lease.revision)
+            || ctx.has_bug(BugKind::StaleSourceCounts);
+        let Some(number) = self.state.number_next_copy(slot, found).filter(|_| has_caught_up) else { return };
+        if self.state.numbers_copies() && !ctx.has_bug(BugKind::CopyCarriesNoNumber) {
+            for (_, answer) in &mut answers {
+                if let SimMessage::Standby { message: StandbyMessage::Half { number: sent, .. }, .. } = answer
+                {
+                    *sent = number;
+                }
+            }
+        }
         host.disk.folders.copy_numbers.insert(slot.clone(), (generation, number));
         self.propose_change(host, ctx, slot, DataChange::CountCopy { generation, found, number });
         self.counted_copies
@@ -63,6 +77,17 @@ impl SimNode {
                 copy.answers.into_iter().for_each(|(to, answer)| ctx.send_message(host.index, to, answer));
             } else if ctx.now_us < copy.read_at_us + COUNT_TIMEOUT_US {
                 self.counted_copies.insert(slot, copy);
+            }
+        }
+        let folders = &host.disk.folders;
+        for slot in self.state.copy_histories.keys() {
+            let Some(generation) = folders.in_place.get(slot).map(|folder| folder.mark.generation) else {
+                continue;
+            };
+            let stored = folders.copy_numbers.get(slot).filter(|(of, _)| *of == generation);
+            let found = CopyNumber { generation, number: stored.map_or(0, |(_, number)| *number) };
+            if let Some(change) = self.state.judge_left_number(slot, &host.name, found) {
+                self.propose_change(host, ctx, slot, change);
             }
         }
         for slot in self.state.copy_trust.keys() {

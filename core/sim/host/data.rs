@@ -12,6 +12,7 @@ use quorate_model::effect::{PrepareData, StopInstance};
 use quorate_model::ids::{InstanceId, OperationId, SlotId};
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{NodeData, TransferOutcome};
+use quorate_model::standby::NumberReport;
 use quorate_model::units::{BootMs, Millis};
 
 use crate::CoverageEvent;
@@ -41,6 +42,11 @@ impl SimNode {
             failures: self.data_failures.clone(),
             standbys: self.report_standbys(host, now),
             copying: None,
+            numbers: if self.level < FeatureLevel::V0_14 {
+                NumberReport::default()
+            } else {
+                all.report_numbers()
+            },
         };
         Some(Arc::new(NodeData {
             folders: all.describe_deleted(),

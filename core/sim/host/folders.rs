@@ -6,7 +6,7 @@ use std::fmt;
 use quorate_model::data::{DataFolder, DataMark, find_generation};
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::observation::KeptFolder;
-use quorate_model::standby::{ProvenTime, StandbyRecord};
+use quorate_model::standby::{CopyNumber, NumberReport, ProvenTime, StandbyRecord};
 use quorate_model::units::WallMs;
 
 use crate::host::process::SimProcess;
@@ -109,6 +109,16 @@ impl SimFolders {
             written_at: None,
         };
         self.list_of_slot(slot).into_iter().map(describe).collect()
+    }
+
+    pub(crate) fn report_numbers(&self) -> NumberReport {
+        let sources = self.in_place.keys().map(|slot| {
+            let (generation, number) = self.copy_numbers.get(slot).copied().unwrap_or_default();
+            (slot.clone(), CopyNumber { generation, number })
+        });
+        let copies =
+            self.standbys.iter().filter_map(|(slot, held)| Some((slot.clone(), held.record.copy_number()?)));
+        NumberReport { sources: sources.collect(), copies: copies.collect() }
     }
 
     /// The folder that a node takes for a generation of the slot.

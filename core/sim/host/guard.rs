@@ -172,6 +172,11 @@ fn engine_delay(host: &SimHost, ctx: &mut SimContext, slot: &SlotId) -> u64 {
 /// Installs the staged copy as the slot's state. Repeated calls have no effect.
 fn install_staged_state(host: &mut SimHost, ctx: &mut SimContext, operation: OperationId, id: &InstanceId) {
     if let Some(content) = host.disk.staged_copies.remove(&operation) {
+        // As on a real node, the earlier folder gets a mark, or it would pass for the unmarked data that replace it.
+        let earlier = host.disk.folders.in_place.get_mut(&id.slot);
+        if let Some(folder) = earlier.filter(|folder| folder.mark == quorate_model::data::DataMark::NONE) {
+            folder.mark.generation = id.token.preceding();
+        }
         host.disk.folders.put_aside(&id.slot, ctx.now_us);
         host.disk.folders.in_place.insert(id.slot.clone(), SimFolder::unmarked(content));
         host.disk.installed_copies.insert(id.slot.clone(), operation);

@@ -83,7 +83,7 @@ pub(crate) enum MigrationMessage {
 #[derive(Debug, Clone)]
 pub(crate) enum StandbyMessage {
     Request { serial: u64, generation: Token },
-    Half { serial: u64, read_at_us: u64, index: usize, folder: SimFolder },
+    Half { serial: u64, read_at_us: u64, index: usize, folder: SimFolder, number: u64 },
 }
 
 #[derive(Debug, Clone)]

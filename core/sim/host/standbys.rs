@@ -135,12 +135,13 @@ impl SimNode {
             StandbyMessage::Request { serial, generation } => {
                 let Some(folder) = self.read_for_standby(host, ctx, slot, generation) else { return };
                 let answers = [0, 1].map(|index| {
-                    let message = StandbyMessage::Half { serial, read_at_us: ctx.now_us, index, folder };
+                    let message =
+                        StandbyMessage::Half { serial, read_at_us: ctx.now_us, index, folder, number: 0 };
                     (sender, SimMessage::Standby { slot: slot.clone(), message })
                 });
                 self.count_and_send(host, ctx, slot, generation, answers.into());
             }
-            StandbyMessage::Half { serial, read_at_us, index, folder } => {
+            StandbyMessage::Half { serial, read_at_us, index, folder, number } => {
                 let Some(arriving) = self.arriving_copies.get_mut(slot).filter(|it| it.serial == serial)
                 else {
                     return;
@@ -154,6 +155,7 @@ impl SimNode {
                     arriving.halves = held.halves;
                 }
                 arriving.halves[index] = Some(folder);
+                arriving.record.number = number;
                 if arriving.halves.iter().all(Option::is_some) {
                     self.store_standby(host, ctx, slot);
                 }
@@ -211,6 +213,8 @@ impl SimNode {
                     DataChange::RenewCopy { node: host.name.clone(), since: doubt.since },
                 );
             }
+            let latest = ctx.copy_truth.latest_copied.entry(slot.clone()).or_default();
+            *latest = copy.record.generation.max(*latest);
             let halves = copy.halves.into_iter().flatten().collect();
             let replaced =
                 host.disk.folders.standbys.insert(slot.clone(), copy).and_then(|old| old.halves[0]);

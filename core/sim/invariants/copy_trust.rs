@@ -1,11 +1,14 @@
 //! Checks that only an operator starts an instance on data that went back to a snapshot, or on a copy that is known to
-//! be damaged, and that nothing else is taken for a revert.
+//! be damaged, that nothing else is taken for a revert, and that no copy is erased before its revert is known.
 
+use quorate_model::ids::SlotId;
 use quorate_state::State;
 use quorate_state::command::{Command, DataChange};
 
 use crate::ground_truth::{CheckResult, TrueEvent};
+use crate::host::SimHost;
 use crate::host::copy_records::CopyTruth;
+use crate::host::folders::Writes;
 use crate::host::process::SimProcess;
 
 pub(super) fn observe_event(truth: &mut CopyTruth, event: &TrueEvent) {
@@ -19,7 +22,12 @@ pub(super) fn observe_event(truth: &mut CopyTruth, event: &TrueEvent) {
                 }
             }
             // Without a standby, there is no newer copy to wait for.
-            truth.undecided.retain(|slot| !state.standby_nodes(slot).is_empty());
+            truth.undecided.retain(|slot, _| !state.standby_nodes(slot).is_empty());
+            // A recovery does not end this duty, unless it goes back to before the service or the numbers of copies.
+            truth.undone.retain(|slot, _| {
+                let is_told = state.find_reverted_home(slot).is_some() || state.has_displaced_data(slot);
+                !is_told && state.standby_policy(slot).is_some() && state.numbers_copies()
+            });
             for (node, record) in state.missed_writes.iter() {
                 let Ok(serial) = record.place.parse() else { continue };
                 let copied = state.standbys.keys().filter(|slot| state.find_data_node(slot) == Some(node));
@@ -37,8 +45,32 @@ pub(super) fn observe_event(truth: &mut CopyTruth, event: &TrueEvent) {
 
 pub(super) fn check_not_reverted(truth: &mut CopyTruth, process: &SimProcess) -> CheckResult {
     let SimProcess { slot, token, found_writes, .. } = process;
-    if truth.undecided.remove(slot) && truth.is_reverted(slot, *found_writes) {
+    if truth.undone.get(slot) == Some(found_writes) {
+        truth.undone.remove(slot);
+    }
+    if truth.undecided.remove(slot) == Some(*found_writes) {
         return Err(format!("{slot}@{token} starts on reverted data, with {found_writes}"));
+    }
+    Ok(())
+}
+
+pub(super) fn check_erasure(
+    truth: &CopyTruth,
+    slot: &SlotId,
+    erased: Writes,
+    hosts: &[SimHost],
+) -> CheckResult {
+    let has_copy = |host: &SimHost| {
+        let folders = host.disk.folders.list_of_slot(slot).into_iter().map(|(folder, _)| folder);
+        let standby = host.disk.folders.standbys.get(slot).and_then(|standby| standby.halves[0]);
+        folders
+            .chain(standby)
+            .any(|folder| folder.writes.writer == erased.writer && folder.writes.last >= erased.last)
+    };
+    if truth.undone.get(slot) == Some(&erased) && !hosts.iter().any(has_copy) {
+        return Err(format!(
+            "{erased} are erased, and nobody was told that the data of {slot} went back to before them"
+        ));
     }
     Ok(())
 }
@@ -58,6 +90,7 @@ pub(super) fn check_no_false_revert(truth: &CopyTruth, state: &State) -> CheckRe
     for slot in state.copy_trust.keys() {
         if let Some(home) = state.find_reverted_home(slot)
             && !truth.reverted.contains_key(&(slot.clone(), home.generation))
+            && truth.latest_copied.get(slot) <= Some(&home.generation)
         {
             return Err(format!("the data of {slot} on {} are called reverted, and never were", home.node));
         }

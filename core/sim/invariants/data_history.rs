@@ -115,6 +115,20 @@ impl DataHistory {
                             self.slots.entry(slot.clone()).or_default().give_up(now);
                         }
                         Command::ChangeData(slot, DataChange::KeepCurrent) => {
+                            // After the restore of a database, one command gives up the earlier data of all its members.
+                            let is_for_all = slot.ordinal == 0 && state.is_database(&slot.service);
+                            for (member, history) in self.slots.iter_mut().filter(|_| is_for_all) {
+                                let had_left = self
+                                    .state
+                                    .as_ref()
+                                    .is_some_and(|before| before.has_displaced_data(member));
+                                if member.service == slot.service
+                                    && had_left
+                                    && !state.has_displaced_data(member)
+                                {
+                                    history.given_up.insert(now);
+                                }
+                            }
                             self.slots.entry(slot.clone()).or_default().given_up.insert(now);
                         }
                         Command::ChangeData(

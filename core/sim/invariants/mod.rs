@@ -153,6 +153,8 @@ impl InvariantCheckers {
             TrueEvent::FolderErased { host, slot, folder } => {
                 let kept = kept_data::check_erasure(&self.data, &hosts[*host], slot, *folder, hosts);
                 self.name_breach("no_newest_data_are_erased", kept)?;
+                let told = copy_trust::check_erasure(&ctx.copy_truth, slot, folder.writes, hosts);
+                self.name_breach("no_newest_data_are_erased", told)?;
             }
             TrueEvent::StandbyStored { host, slot, halves, replaced } => {
                 let whole = standby_copies::check_whole(&hosts[*host], slot, halves);

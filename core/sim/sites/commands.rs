@@ -144,6 +144,7 @@ impl OperatorCommand {
             | DataChange::CountCopy { .. }
             | DataChange::RecordCopyNumber { .. }
             | DataChange::RenewCopy { .. }
+            | DataChange::CompareCopies(_)
             | DataChange::RecordBackups { .. }
             | DataChange::AdoptImageVolumes(_)
             | DataChange::AnswerRestore { .. }

@@ -22,7 +22,8 @@ impl EntryApplier<'_> {
                 "look again",
             ));
         }
-        self.update_trust(slot, |trust| trust.count = CopyCount { last: number, expected: number, ..count });
+        self.advance_count(slot, number);
+        self.update_trust(slot, |trust| trust.count.expected = number);
         Ok(Reply::Accepted)
     }
 
@@ -42,13 +43,10 @@ impl EntryApplier<'_> {
         if is_reverted == count.is_reverted {
             return Ok(Reply::Unchanged);
         }
-        self.update_trust(slot, |trust| trust.count.is_reverted = is_reverted);
         if is_reverted {
-            let text = format!(
-                "the data of {slot} on {node} went back to an earlier state; its newer standby copy is kept"
-            );
-            self.emit_data_note(slot, Severity::Critical, text);
+            self.mark_reverted(slot);
         } else {
+            self.update_trust(slot, |trust| trust.count.is_reverted = false);
             self.emit_data_note(
                 slot,
                 Severity::Notice,
@@ -58,14 +56,38 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
+    pub(super) fn mark_reverted(&mut self, slot: &SlotId) {
+        let Some(node) = self.state.data_home(slot).map(|home| home.node.clone()) else { return };
+        let revision = self.state.revision;
+        self.update_trust(slot, |trust| trust.count.is_reverted = true);
+        self.update_history(slot, |history| history.reverted_at = revision);
+        let text = format!(
+            "the data of {slot} on {node} went back to an earlier state; its newer standby copy is kept"
+        );
+        self.emit_data_note(slot, Severity::Critical, text);
+    }
+
     /// Carries out `--keep` for data that went back.
-    pub(super) fn accept_reverted_data(&mut self, slot: &SlotId) {
+    pub(super) fn accept_reverted_data(&mut self, slot: &SlotId) -> CommandResult {
+        // Nobody has seen a revert that this entry records, so the command was meant for something else.
+        if self
+            .state
+            .copy_histories
+            .get(slot)
+            .is_some_and(|history| history.reverted_at == self.state.revision)
+        {
+            return Err(refused(
+                format!("the data of {slot} have just turned out to be older than their standby copy"),
+                format!("see quorate state {slot}, and choose again"),
+            ));
+        }
         self.doubt_copies(slot, |doubt| doubt.is_ahead = true);
         self.update_trust(slot, |trust| {
             trust.count = CopyCount { last: trust.count.last, ..CopyCount::default() }
         });
         let text = format!("{slot} continues on its reverted data; its newer standby copy will be put aside");
         self.emit_data_note(slot, Severity::Warning, text);
+        Ok(Reply::Accepted)
     }
 
     /// Begins the count of a new generation on this node.

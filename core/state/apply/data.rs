@@ -199,6 +199,7 @@ impl EntryApplier<'_> {
             DataChange::LeaveFolders { backup, paths } => self.note_left_folders(slot, *backup, paths),
             DataChange::GiveUpCopy { node, generation } => self.give_up_copy(slot, node, *generation),
             DataChange::RenewCopy { node, since } => self.renew_copy(slot, node, *since),
+            DataChange::CompareCopies(finding) => self.record_copy_finding(slot, finding),
             DataChange::TakeStandby(takeover) => self.record_takeover(slot, takeover),
             DataChange::AdoptImageVolumes(token) => self.adopt_image_volumes(slot, *token),
         }
@@ -284,8 +285,7 @@ impl EntryApplier<'_> {
     pub(super) fn keep_current_data(&mut self, slot: &SlotId) -> CommandResult {
         let data = self.require_data(slot)?;
         if data.choice.is_none() && self.state.find_reverted_home(slot).is_some() {
-            self.accept_reverted_data(slot);
-            return Ok(Reply::Accepted);
+            return self.accept_reverted_data(slot);
         }
         // A standby of a release before 0.13 refuses to copy an emptied folder until the newest data are recorded again.
         let tells_standbys = self.state.level >= FeatureLevel::V0_9
@@ -339,6 +339,12 @@ impl EntryApplier<'_> {
         let undoes_revert = takes_standby_copy
             && pending.chosen_by.is_some()
             && self.state.find_reverted_home(slot).is_some();
+        let holds = |home: &DataHome| {
+            let is_reachable =
+                home.node == pending.node || matches!(pending.source, DataSource::Copied { .. });
+            is_reachable && base == Some(home.marked_generation())
+        };
+        self.end_count(slot, self.state.data_home(slot).is_some_and(|home| !holds(home)));
         self.restart_copy_count(slot, &pending.node, takes_standby_copy);
         let takeover = self.settle_takeover(slot, &pending);
         self.resume_backups(slot, generation);
@@ -351,11 +357,6 @@ impl EntryApplier<'_> {
         }
         // The other members of a database get the backup from their primary.
         let is_restored = is_restored || pending.chosen_by.as_deref() == Some(crate::BY_RESTORE);
-        let holds = |home: &DataHome| {
-            let is_reachable =
-                home.node == pending.node || matches!(pending.source, DataSource::Copied { .. });
-            is_reachable && base == Some(home.marked_generation())
-        };
         let mut data = self.state.data.get(slot).cloned().unwrap_or_default();
         let recovered =
             data.home.as_ref().map(|home| home.generation).filter(|it| it.epoch < generation.epoch);
@@ -379,8 +380,11 @@ impl EntryApplier<'_> {
                     left.node
                 );
                 // The lost part of the log may have named another standby, whose copy is newer than the chosen one.
-                // Nodes keep the standby copies of displaced data until an operator gives those up.
-                if recovered.is_some() && self.state.cluster.recovery.is_some() {
+                // Without numbers nothing tells, so the data count as displaced, which protects their standby copies.
+                if recovered.is_some()
+                    && self.state.cluster.recovery.is_some()
+                    && !self.state.numbers_copies()
+                {
                     let chosen_by = Some(DisplacedData::BY_RECOVERY.to_owned());
                     add_displaced(
                         &mut data,
@@ -443,7 +447,7 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    fn displace_data(&mut self, slot: &SlotId, node: &NodeId, generation: Token) -> CommandResult {
+    pub(super) fn displace_data(&mut self, slot: &SlotId, node: &NodeId, generation: Token) -> CommandResult {
         self.require_node(node)?;
         let is_named = |home: &DataHome| home.node == *node && home.generation == generation;
         let mut displaced = self.state.data.get(slot).into_iter().flat_map(|data| &data.displaced);
@@ -472,6 +476,7 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn record_found_data(&mut self, slot: &SlotId, node: &NodeId, generation: Token) {
+        self.end_count_before(slot, generation);
         self.restart_copy_count(slot, node, false);
         // A member with a generation from after the restore of its database has put its earlier data aside already.
         self.update_data(slot, |data| {
@@ -507,6 +512,7 @@ impl EntryApplier<'_> {
             self.state.data.range(slot_range(service)).map(|(slot, _)| slot.clone()).collect();
         for slot in slots {
             let home = self.state.data_home(&slot).cloned();
+            self.end_count(&slot, true);
             self.state.data.remove(&slot);
             self.state.lost_data.remove(&slot);
             self.state.standbys.remove(&slot);
@@ -527,6 +533,7 @@ impl EntryApplier<'_> {
             by_age.sort();
             by_age.iter().take(surplus).for_each(|(_, slot)| drop(self.state.former_data.remove(slot)));
         }
+        self.forget_copy_histories();
     }
 
     fn build_home(&self, node: &NodeId, generation: Token) -> DataHome {

@@ -11,6 +11,7 @@ mod client_answers;
 mod clones;
 mod cluster;
 mod cluster_backup;
+mod copy_history;
 mod copy_trust;
 mod data;
 mod data_backups;

@@ -13,7 +13,9 @@ impl EntryApplier<'_> {
             return Err(refused(format!("{slot} may need its standby copies now"), "look again"));
         }
         self.update_standbys(slot, |standbys| standbys.nodes = nodes.to_vec());
-        if nodes.is_empty() {
+        // A standby that has left the cluster may join again, and bring its copy.
+        let may_return = self.state.numbers_copies() && self.state.standby_policy(slot).is_some();
+        if nodes.is_empty() && !may_return {
             self.update_trust(slot, |trust| trust.count.expected = 0);
         }
         Ok(Reply::Accepted)

@@ -77,6 +77,8 @@ pub enum DataChange {
     LeaveFolders { backup: BackupId, paths: Vec<String> },
     /// This standby cannot save its last copy of emptied volumes, or of the whole folder if none is named.
     DropEmptied { node: NodeId, volumes: std::collections::BTreeSet<String>, why: String },
+    /// The numbers of the slot's standby copies have been compared with those of their source.
+    CompareCopies(crate::CopyFinding),
 }
 
 /// The data that a client has put into the state folders of one node before a deploy.
@@ -108,6 +110,7 @@ impl DataChange {
             Self::CountCopy { .. } | Self::RecordCopyNumber { .. } | Self::RenewCopy { .. } => {
                 FeatureLevel::V0_13
             }
+            Self::CompareCopies(_) => FeatureLevel::V0_14,
             Self::UseCopy { .. }
             | Self::StartEmpty
             | Self::KeepCurrent
@@ -151,6 +154,7 @@ impl DataChange {
             | Self::CountCopy { .. }
             | Self::RecordCopyNumber { .. }
             | Self::RenewCopy { .. }
+            | Self::CompareCopies(_)
             | Self::AssignStandbys(_)
             | Self::AdoptImageVolumes(_)
             | Self::TakeStandby(_) => None,

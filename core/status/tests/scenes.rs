@@ -249,6 +249,7 @@ pub fn lose_replica(view: &mut ClusterView) {
 pub fn leave_writes(view: &mut ClusterView) {
     edit_service(view, LEDGER).verdict.level = Severity::Warning;
     let left = DisplacedView {
+        ahead: false,
         node: node(view, 5),
         generation: "1.54".to_owned(),
         at: AT,

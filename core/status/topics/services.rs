@@ -512,7 +512,13 @@ fn word_displaced_data(narrator: &Narrator<'_>, data: &DataView) -> StatusLines 
             .any(|it| it.missing && (&it.node, &it.generation) == (&left.node, &left.generation))
     });
     let is_in_doubt = left.is_some_and(|left| left.is_from_recovery());
-    let happened = if is_in_doubt {
+    let is_ahead = left.is_some_and(|left| left.ahead);
+    let happened = if is_ahead {
+        forms![
+            "{name} has continued on data that went back to an earlier state.",
+            "An instance runs on reverted data."
+        ]
+    } else if is_in_doubt {
         forms!["A recovery found other data of {name}.", "A recovery found other data."]
     } else {
         forms!["{name} has continued {how}.", "An instance has continued {how}."]
@@ -523,7 +529,12 @@ fn word_displaced_data(narrator: &Narrator<'_>, data: &DataView) -> StatusLines 
             narrator.advise(&Remedy::KeepData(data.instance.clone()), "keep the current data", "accept it");
         return narrator.lines("DISPLACED", happened, cost, keep);
     }
-    let cost = if is_in_doubt {
+    let cost = if is_ahead {
+        forms![
+            "The standby copy {place} has writes that they lack, and is kept.",
+            "Its newer standby copy is kept."
+        ]
+    } else if is_in_doubt {
         forms![
             "The copy {place} may be outdated, or have writes that the current data lack.",
             "They may be outdated."

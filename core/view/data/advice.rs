@@ -140,6 +140,7 @@ pub fn describe_data(data: &DataView, now: WallMs) -> Vec<String> {
         });
         let contents = copy.map(|copy| copy.describe_contents(now)).unwrap_or_default();
         let allowed = match &displaced.chosen_by {
+            Some(_) if displaced.ahead => "the copy was found".to_owned(),
             Some(_) if displaced.is_from_recovery() => "a recovery found that".to_owned(),
             Some(by) => format!("{} chose that", operator_name(by)),
             None => "state.max_loss allowed that".to_owned(),

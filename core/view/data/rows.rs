@@ -210,6 +210,7 @@ impl DataRowTracker {
             at: it.at,
             started_empty: it.started_empty,
             accepted: state.is_loss_accepted(slot, it),
+            ahead: state.was_copy_ahead(slot, it),
             chosen_by: it.chosen_by.clone(),
             lost_ms: takeover
                 .filter(|takeover| takeover.replaces == it.home.generation)
@@ -261,7 +262,11 @@ impl DataRowTracker {
             let folder =
                 folders.zip(index.filter(|index| named.insert((node, *index)))).map(|(all, at)| &all[at]);
             let missing = folders.is_some() && folder.is_none();
-            let reverted = kind == DataCopyKind::Newest && ctx.state.copy_count(slot).is_reverted;
+            let reverted = if kind == DataCopyKind::Newest {
+                ctx.state.copy_count(slot).is_reverted
+            } else {
+                ctx.state.is_left_data_reverted(slot, generation)
+            };
             copies.push(DataCopyView { missing, reverted, ..copy_view(ctx, node, generation, kind, folder) });
         }
         // After a revert, a standby copy has later writes than any data that were left behind before.

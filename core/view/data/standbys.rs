@@ -50,7 +50,10 @@ fn standby_view(ctx: &ViewContext<'_>, slot: &SlotId, node: &NodeId, policy: &St
             "is suspect, because a disk trace missed a write; no failover will use it until it is replaced"
                 .to_owned(),
         ),
-        _ if is_current && ctx.state.copy_count(slot).is_reverted => {
+        _ if copy
+            .zip(ctx.state.find_reverted_home(slot))
+            .is_some_and(|(copy, home)| copy.generation >= home.generation) =>
+        {
             Some("is newer than the reverted data, and is kept".to_owned())
         }
         _ if is_held => Some("is no longer refreshed".to_owned()),

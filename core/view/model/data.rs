@@ -118,6 +118,9 @@ pub struct DisplacedView {
     /// True if the service's file or an operator has accepted the loss, so that it raises no alert.
     #[serde(default)]
     pub accepted: bool,
+    /// True for a standby copy that is newer than the data on which the instance continued.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ahead: bool,
 }
 
 /// One state folder on one node.
@@ -143,7 +146,7 @@ pub struct DataCopyView {
     pub protected: bool,
     /// False while its node is lost, or has left the cluster.
     pub reachable: bool,
-    /// True for the newest generation if its disk went back to before a standby copy, as by a snapshot.
+    /// True for the newest or displaced data if their disk went back to before a standby copy, as by a snapshot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reverted: bool,
     /// True for a standby copy that may be damaged. Only an operator can start the instance on it.
@@ -202,6 +205,7 @@ impl DataCopyView {
     pub fn noun(&self) -> &'static str {
         match self.kind {
             DataCopyKind::Newest if self.reverted => "reverted data",
+            DataCopyKind::LeftBehind if self.reverted => "reverted data left behind",
             DataCopyKind::Standby if self.suspect => "possibly damaged standby copy",
             DataCopyKind::Newest => "newest data",
             DataCopyKind::LeftBehind => "data left behind",
@@ -254,6 +258,9 @@ impl DisplacedView {
 
     /// Such as `started empty, without its data on n1`.
     pub fn describe(&self) -> String {
+        if self.ahead {
+            return format!("continued on reverted data, without the newer standby copy on {}", self.node);
+        }
         if self.is_from_recovery() {
             return format!("may have continued without its data on {}", self.node);
         }
@@ -285,6 +292,17 @@ impl DataView {
     /// True if the data went back to before a standby copy, so that the instance will not start on them unasked.
     pub fn is_reverted(&self) -> bool {
         self.newest_copy().is_some_and(|copy| copy.reverted)
+    }
+
+    /// The kind of a copy as tables show it. Data that lack the writes of a standby copy are not called the newest.
+    pub fn name_kind(&self, copy: &DataCopyView) -> &'static str {
+        let has_newer_copy =
+            copy.kind == DataCopyKind::Newest && self.displaced.iter().any(|left| left.ahead);
+        match (copy.reverted, has_newer_copy) {
+            (true, _) => "reverted",
+            (false, true) => "in use",
+            (false, false) => copy.kind.name(),
+        }
     }
 
     /// The copies that an operator can choose instead, the most valuable first.

@@ -145,6 +145,8 @@ pub(crate) async fn serve_agent(
                     context.receive_disks(&hello.node, std::mem::take(&mut disks));
                     let mut scope = PartScope::of_report(&report);
                     scope.slots.extend(deleted.iter().flat_map(|data| &data.folders).map(|folder| folder.slot.clone()));
+                    let reports = deleted.iter().flat_map(|data| &data.state_folders);
+                    scope.slots.extend(reports.flat_map(|report| report.numbers.copies.keys()).cloned());
                     let is_other_scope = feed.scope.as_deref() != Some(&scope);
                     if is_other_scope {
                         feed.scope = Some(Arc::new(scope));
@@ -160,7 +162,8 @@ pub(crate) async fn serve_agent(
                     ToLeader::DeletedData(data)
                     | ToLeader::StoredData(data)
                     | ToLeader::StoredCopies(data)
-                    | ToLeader::StoredSurveys(data),
+                    | ToLeader::StoredSurveys(data)
+                    | ToLeader::StoredNumbers(data),
                 ) => {
                     lock(&context.node_reports).set_deleted_data(&hello.node, data.clone());
                     context.wakeups.control.notify_one();

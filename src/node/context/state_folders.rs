@@ -5,13 +5,14 @@ use std::sync::Mutex;
 
 use quorate_copies::measurements::FolderMeasurements;
 use quorate_copies::room::measure_room;
+use quorate_host::copy_number::read_last_copy;
 use quorate_host::data_folder::{FoundFolder, inspect, list_aside, refresh_proof};
 use quorate_host::layout::{DataLayout, parse_slot_dir_name};
 use quorate_host::lock::lock;
 use quorate_model::data::{DataFailure, DataReport};
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::room::{CopyRoom, DiskAmount};
-use quorate_model::standby::StandbyReport;
+use quorate_model::standby::{NumberReport, StandbyReport};
 use quorate_model::survey::CopyReport;
 use quorate_state::State;
 
@@ -53,13 +54,23 @@ impl FolderInventory {
             }
         }
         let folders = found.iter().map(|folder| self.measurements.complete_report(folder)).collect();
+        let in_place = found.iter().filter(|folder| !folder.report.is_aside);
+        let sources =
+            in_place.filter_map(|folder| Some((folder.report.slot.clone(), read_last_copy(folder).ok()??)));
+        let numbers = NumberReport { sources: sources.collect(), ..NumberReport::default() };
         *lock(&self.found) = found;
         let mut failures = lock(&self.failures);
         failures.retain(|slot, failure| {
             let pending = state.data.get(slot).and_then(|data| data.pending.as_ref());
             pending.is_some_and(|pending| pending.generation == failure.generation)
         });
-        DataReport { folders, failures: failures.values().cloned().collect(), standbys, copying: None }
+        DataReport {
+            folders,
+            failures: failures.values().cloned().collect(),
+            standbys,
+            copying: None,
+            numbers,
+        }
     }
 
     /// True if there is a folder to measure.

@@ -14,6 +14,7 @@ use quorate_host::ports::ExecutorError;
 use quorate_host::ticks::next_tick;
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::{InstanceId, ServiceName, SlotId};
+use quorate_model::standby::CopyNumber;
 use quorate_state::State;
 use quorate_state::command::DataChange;
 use tokio::task::spawn_blocking;
@@ -47,7 +48,8 @@ fn find_home_folder(context: &NodeContext, state: &State, slot: &SlotId) -> Opti
 }
 
 fn read_number(context: &NodeContext, state: &State, slot: &SlotId) -> anyhow::Result<Option<u64>> {
-    let Some(home) = state.data_home(slot).filter(|_| state.copy_count(slot).last > 0) else {
+    let count = state.copy_count(slot);
+    let Some(home) = state.data_home(slot).filter(|_| count.last > 0 || count.expected > 0) else {
         return Ok(None);
     };
     let Some(folder) = find_home_folder(context, state, slot) else { return Ok(None) };
@@ -87,13 +89,14 @@ pub(crate) async fn check_start(
     checked.map_err(|error| ExecutorError::Failed(format!("{error:#}")))
 }
 
-/// Comes after a copy was read, and before it is called complete. `known` is the count in the standby's State.
+/// Comes after a copy was read, and before it is called complete. `known` is the count in the standby's State. Returns
+/// the number of the copy, or that of the last counted one if this one cannot or need not be counted.
 pub(super) fn count_copy(
     context: &NodeContext,
     id: &InstanceId,
     known: u64,
     fingerprint: &CopyFingerprint,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<u64> {
     let slot = &id.slot;
     let standby = context.local_work.standby_slot(slot);
     let mut counted = lock(&standby.counted);
@@ -104,26 +107,29 @@ pub(super) fn count_copy(
     ensure!(is_up_to_date, "this node has yet to catch up with the cluster");
     // A node that cannot write its log may keep its instances, and would never see the entry.
     if context.check_raft_runs().is_err() {
-        return Ok(());
+        return Ok(count.expected);
     }
     // A folder that nothing writes to costs no log entries.
     let is_repeated = fingerprint.0.is_some_and(|hash| *counted == Some((id.token, count.expected, hash)));
     if is_repeated || !state.counts_copies() {
-        return Ok(());
+        return Ok(count.expected);
     }
-    let Some(folder) = find_home_folder(context, &state, slot) else { return Ok(()) };
+    let Some(folder) = find_home_folder(context, &state, slot) else { return Ok(count.expected) };
     let found = read_copy_number(&folder, id.token)?.unwrap_or(count.expected);
     ensure!(found >= count.expected, "the data went back during the copy");
-    let number = count.number_after(found);
+    // After a reboot, State may be as old as a reverted disk. A number that was written now would then hide the revert.
+    let has_caught_up = counted.is_some() || BackupNode::is_current(context, &state);
+    let number = state.number_next_copy(slot, found).filter(|_| has_caught_up);
+    let number = number.context("this node has yet to catch up with the cluster")?;
     // The data on a disk that is full or has become read-only need their copy most.
     if let Err(error) = write_copy_number(&folder, id.token, number) {
         tracing::warn!(%slot, %error, "cannot count the standby copy");
-        return Ok(());
+        return Ok(count.expected);
     }
     let change = DataChange::CountCopy { generation: id.token, found, number };
     ensure!(context.record_change(slot, change), "the cluster did not record the copy");
     *counted = fingerprint.0.map(|hash| (id.token, number, hash));
-    Ok(())
+    Ok(number)
 }
 
 /// Tells the cluster of data that went back, and of their return, until the node ends. Their instance may be running.
@@ -132,7 +138,8 @@ pub(crate) async fn watch_for_reverts(context: Arc<NodeContext>) {
         sleep_until(next_tick(LOOK_INTERVAL)).await;
         let state = context.applied_state();
         let has_counts =
-            state.copy_trust.keys().any(|slot| state.find_data_node(slot) == Some(context.node_id()));
+            state.copy_trust.keys().any(|slot| state.find_data_node(slot) == Some(context.node_id()))
+                || list_left_slots(&context, &state).next().is_some();
         if has_counts && BackupNode::is_current(&*context, &state) {
             let context = context.clone();
             let _repeated_at_the_next_look = spawn_blocking(move || report_numbers(&context, &state)).await;
@@ -140,7 +147,27 @@ pub(crate) async fn watch_for_reverts(context: Arc<NodeContext>) {
     }
 }
 
+/// The slots whose copies were counted, and that have left data behind on this node.
+fn list_left_slots<'a>(context: &'a NodeContext, state: &'a State) -> impl Iterator<Item = &'a SlotId> {
+    state.copy_histories.keys().filter(move |slot| {
+        let mut displaced = state.data.get(*slot).into_iter().flat_map(|data| &data.displaced);
+        displaced.any(|left| left.home.node == *context.node_id())
+    })
+}
+
 fn report_numbers(context: &NodeContext, state: &State) {
+    for slot in list_left_slots(context, state) {
+        let Some(folder) = inspect(&context.local_work.layout.instance_dir(slot), slot, None, None) else {
+            continue;
+        };
+        let generation = folder.report.mark.generation;
+        if let Ok(Some(number)) = read_copy_number(&folder, generation)
+            && let Some(change) =
+                state.judge_left_number(slot, context.node_id(), CopyNumber { generation, number })
+        {
+            context.record_change(slot, change);
+        }
+    }
     for slot in state.copy_trust.keys() {
         // A number that cannot be read fails the next start or copy, which reports the error.
         if let Ok(Some(found)) = read_number(context, state, slot)

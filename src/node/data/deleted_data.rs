@@ -159,6 +159,7 @@ pub(super) fn scan_folders(context: &NodeContext, change: impl FnOnce()) {
         let standbys = super::standby_copies::report_copies(context, &state);
         let inventory = &local_work.deleted.inventory;
         let mut report = inventory.build_report(&local_work.layout, &state, standbys);
+        report.numbers.copies = super::standby_copies::list_copy_numbers(context);
         let erasable = list_erasable(&records, &local_work.layout);
         report.copying = Some(inventory.build_copy_report(
             &local_work.layout,

@@ -1,6 +1,6 @@
 //! Keeps this node's standby copies: fetches them, reports them, and gives them up. [`StandbyRules`] decides.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use quorate_host::system::{boot_now, wall_now};
 use quorate_host::ticks::next_tick;
 use quorate_model::ids::{Revision, SlotId};
 use quorate_model::observation::TransferOutcome;
-use quorate_model::standby::{StandbyRecord, StandbyReport};
+use quorate_model::standby::{CopyNumber, StandbyRecord, StandbyReport};
 use quorate_model::text::clean_line;
 use quorate_model::units::{BootMs, Millis};
 use quorate_reconcile::{FolderGrowth, StandbyRules, StandbyStep};
@@ -269,11 +269,15 @@ fn fetch_copy(
     };
     let mut answers = StandbyAnswers::request(context, slot, home, &mut update)?;
     let mut frozen_after = Millis(0);
+    let mut number = 0;
     let mut progress = CopyProgress::default();
     let mut percent = 0;
     let bytes = update.receive(&owners, || {
         check_wanted()?;
         let answer = answers.read_answer()?;
+        if let StandbyAnswer::Number(counted) = &answer {
+            number = *counted;
+        }
         if let StandbyAnswer::FrozenAfter(span) = &answer {
             frozen_after = boot_now().duration_since(asked.asked_at).min(*span);
         }
@@ -301,7 +305,7 @@ fn fetch_copy(
     // The copy has every write from before its freeze, so its age counts from there.
     let asked_at = asked.asked_at + frozen_after;
     let taken_at = asked.taken_at + frozen_after;
-    update.commit(StandbyRecord { bytes, asked_at, taken_at, ..asked.clone() }, check_wanted)?;
+    update.commit(StandbyRecord { bytes, asked_at, taken_at, number, ..asked.clone() }, check_wanted)?;
     if let Some(doubt) = doubt {
         let renewal = DataChange::RenewCopy { node: context.node_id().clone(), since: doubt.since };
         ensure!(context.record_change(slot, renewal), "the cluster did not record the new copy");
@@ -311,6 +315,15 @@ fn fetch_copy(
     let copy_ms = boot_now().duration_since(asked.asked_at).0;
     tracing::debug!(%slot, sent_bytes = answers.network_bytes, copy_ms, "standby copy made");
     Ok(progress.sent)
+}
+
+/// The numbers of all copies on this node. A recovery may have forgotten that it is their standby.
+pub(super) fn list_copy_numbers(context: &NodeContext) -> BTreeMap<SlotId, CopyNumber> {
+    let read_number = |slot: SlotId| {
+        let record = context.local_work.standby_slot(&slot).store.read_record().ok()??;
+        Some((slot, record.copy_number()?))
+    };
+    list_stored_slots(&context.local_work.layout).into_iter().filter_map(read_number).collect()
 }
 
 /// Describes this node's copies for the leader, and stores each loss that has become known.

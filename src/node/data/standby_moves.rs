@@ -187,6 +187,9 @@ fn receive_last_pass(
         Ok(StandbyAnswer::Piece(piece))
     })?;
     keep_emptied(context, slot, &standby.store, &update)?;
-    update.commit(StandbyRecord { bytes, ..asked.clone() }, check_wanted)?;
+    // This pass is not counted, so the copy keeps the number of the last one that was.
+    let earlier = standby.store.read_record()?.filter(|held| held.generation == asked.generation);
+    let number = earlier.map_or(0, |held| held.number);
+    update.commit(StandbyRecord { bytes, number, ..asked.clone() }, check_wanted)?;
     Ok(digest)
 }

@@ -123,7 +123,10 @@ pub(crate) async fn serve_copy(
             keep_index(&context, &id, kept);
         }
         let sent = sent.and_then(|_| count_copy(&context, &id, known, &fingerprint));
-        let sent = sent.and_then(|()| {
+        let sent = sent.and_then(|number| {
+            if context.applied_state().numbers_copies() {
+                send(Ok(StandbyAnswer::Number(number)))?;
+            }
             let Some(frozen_after) = copy.frozen_after.filter(|_| copy.knows_patches) else { return Ok(()) };
             let waited = frozen_after.duration_since(arrived_at).0;
             // The standby's clock may run more slowly, and both times were rounded.

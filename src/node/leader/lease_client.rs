@@ -273,7 +273,8 @@ impl LeaseClient {
             FromLeader::DeletedData(deleted_data)
             | FromLeader::StoredData(deleted_data)
             | FromLeader::StoredCopies(deleted_data)
-            | FromLeader::StoredSurveys(deleted_data) => {
+            | FromLeader::StoredSurveys(deleted_data)
+            | FromLeader::StoredNumbers(deleted_data) => {
                 if !context.replica.is_leader() {
                     let me = context.node_id();
                     lock(&context.node_reports).replace_deleted_data(me, deleted_data);

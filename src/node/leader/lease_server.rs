@@ -244,7 +244,8 @@ pub(crate) async fn serve_heartbeat_stream(
             ToLeader::DeletedData(data)
             | ToLeader::StoredData(data)
             | ToLeader::StoredCopies(data)
-            | ToLeader::StoredSurveys(data) => {
+            | ToLeader::StoredSurveys(data)
+            | ToLeader::StoredNumbers(data) => {
                 lock(&context.node_reports).set_deleted_data(&hello.node, data);
                 // An instance may be waiting for its folder to be confirmed.
                 context.wakeups.control.notify_one();

@@ -62,7 +62,8 @@ impl ReportFeed {
                     level if level < FeatureLevel::V0_6 => FromLeader::DeletedData(deleted_data),
                     level if level < FeatureLevel::V0_8 => FromLeader::StoredData(deleted_data),
                     level if level < FeatureLevel::V0_9 => FromLeader::StoredCopies(deleted_data),
-                    _ => FromLeader::StoredSurveys(deleted_data),
+                    level if level < FeatureLevel::V0_14 => FromLeader::StoredSurveys(deleted_data),
+                    _ => FromLeader::StoredNumbers(deleted_data),
                 }
             });
         let report = LeaderReport { rows, ..self.build_report(context, detail) };

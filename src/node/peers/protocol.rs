@@ -77,6 +77,8 @@ pub enum ToLeader {
     TaggedHeartbeat(#[serde(with = "TaggedReportForm")] Box<NodeReport>),
     /// An agent asks for the names of services. Sent once, and only in a cluster that has them.
     WantsNames,
+    /// In place of `StoredSurveys`, for a leader that knows level 16.
+    StoredNumbers(#[serde(with = "DataForm::<5>")] Arc<NodeData>),
 }
 
 impl ToLeader {
@@ -88,7 +90,9 @@ impl ToLeader {
 
     /// What a node has on its disk, as far as a leader of this level can read it.
     pub fn of_stored_data(data: Arc<NodeData>, level: FeatureLevel) -> Self {
-        if level >= FeatureLevel::V0_9 {
+        if level >= FeatureLevel::V0_14 {
+            Self::StoredNumbers(data)
+        } else if level >= FeatureLevel::V0_9 {
             Self::StoredSurveys(data)
         } else if level >= FeatureLevel::V0_8 {
             Self::StoredCopies(data)
@@ -130,6 +134,8 @@ pub enum FromLeader {
     ),
     /// How the names differ from those sent before on this stream. This answers `WantsNames`.
     Names(Box<quorate_model::names::NameMapUpdate>),
+    /// In place of `StoredSurveys`, for nodes that know level 16.
+    StoredNumbers(#[serde(with = "DataByNodeForm::<5>")] BTreeMap<NodeId, Arc<NodeData>>),
 }
 
 impl FromLeader {

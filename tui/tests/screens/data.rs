@@ -34,6 +34,7 @@ pub fn displaced() -> ClusterView {
         suspect: false,
     };
     let left = DisplacedView {
+        ahead: false,
         node: node_id("n1"),
         generation: "1.90".to_owned(),
         at: view.at,

@@ -6,6 +6,7 @@ mod assets;
 mod checklist;
 mod choices;
 mod comings_and_goings;
+mod copy_numbers;
 mod data;
 mod detect;
 mod disks;
