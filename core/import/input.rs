@@ -97,6 +97,11 @@ impl ImportOptions {
         self.level.is_none_or(|level| level >= FeatureLevel::V0_13)
     }
 
+    /// True if backups can include what a project only reads from its host. With `--any-node`, every host has that.
+    pub(crate) fn backs_up_read_paths(&self) -> bool {
+        self.level.is_some_and(|level| level >= FeatureLevel::V0_14) && !self.allows_any_node
+    }
+
     /// True if the cluster records the role of each service.
     pub(crate) fn has_roles(&self) -> bool {
         self.level.is_none_or(|level| level >= FeatureLevel::V0_14)

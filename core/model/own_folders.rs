@@ -49,6 +49,10 @@ pub struct OwnFolder {
     pub name: String,
     /// Its absolute path.
     pub path: String,
+    /// True for what containers only read, such as a folder of settings. It goes with the release and not with the data, so
+    /// a restore brings it only to a host that lacks it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_only_read: bool,
 }
 
 /// Whether backups have what a container writes to a path of its host.
@@ -193,7 +197,8 @@ mod tests {
             ["./data/", "/data", "../data", "./a/b", "./a+b", "./[a]*", "./", "../"].map(name_own_folder);
         assert_eq!(names, ["data", "+data", "..+data", "a+b", "a%2Bb", "%5Ba%5D%2A", "%2E", "%2E%2E"]);
         assert!(names.iter().all(|name| is_folder_name(name)));
-        let folder = OwnFolder { name: "data".to_owned(), path: "/srv/shop/data".to_owned() };
+        let folder =
+            OwnFolder { name: "data".to_owned(), path: "/srv/shop/data".to_owned(), is_only_read: false };
         let called = ["./data", "/srv/shop/data/", "data", "/data"].map(|written| folder.is_called(written));
         assert_eq!(called, [true, true, false, false]);
     }

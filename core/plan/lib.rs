@@ -153,6 +153,7 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     releases::rollout_failure::roll_back_unplaceable(&mut ctx);
     releases::progress::drive_releases(&mut ctx);
     nodes::membership::plan_membership(&mut ctx);
+    placement::gone_hosts::leave_gone_hosts(&mut ctx);
     waiting::explain_waiting_slots(&mut ctx);
     ctx.plan
 }

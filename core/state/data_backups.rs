@@ -250,7 +250,7 @@ impl State {
             Some(record) if record.restored.is_some() => {
                 format!("{repository} no longer has the backup that was being restored")
             }
-            _ if self.awaits_lost_data(slot) => {
+            _ if self.awaits_lost_data(slot) && !self.orders_lost_certificates(&slot.service) => {
                 format!("its data were lost with the old hosts, and {repository} has no backup")
             }
             // A drill with a mistyped repository must not seem to have worked.

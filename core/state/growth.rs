@@ -3,6 +3,8 @@
 //! Its size rises as hosts are admitted, exactly as if an operator had scaled it. It falls only for a service without
 //! data, when an operator tells one of two hosts to leave. So the loss of a host cannot lower the replicas or `sync`.
 //! The spec keeps the numbers of the file, so deploying that again changes nothing.
+//!
+//! A service begins like this again after a rebuild, and so does a database that is restored on too few hosts.
 
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{ServiceSpec, Spread};
@@ -12,17 +14,30 @@ use crate::{State, slot_range};
 /// Two members take no writes while either is down, so a primary stays alone until it can have two replicas.
 const MEMBERS_FOR_FAILOVER: u32 = 3;
 
-/// A stated `sync` is a promise to clients, and a spare instance needs a second host in any case.
-fn can_start_alone(spec: &ServiceSpec) -> bool {
-    let needs_own_hosts = match &spec.primary {
-        Some(policy) => policy.sync_among(1) == 0,
-        None => spec.placement.spread == Spread::Require || spec.needs_exclusive_resource(),
-    };
-    needs_own_hosts && spec.job.is_none() && !spec.starts_first && spec.relations().with.is_none()
+/// A spare instance needs a second host in any case.
+pub(crate) fn can_start_alone(spec: &ServiceSpec) -> bool {
+    let needs_own_hosts =
+        spec.has_primary() || spec.placement.spread == Spread::Require || spec.needs_exclusive_resource();
+    needs_own_hosts
+        && spec.replicas >= 2
+        && spec.job.is_none()
+        && !spec.starts_first
+        && spec.relations().with.is_none()
+}
+
+/// True if the file itself asks for replicas that confirm each write.
+pub(crate) fn states_sync(spec: &ServiceSpec) -> bool {
+    spec.count_fewest_replicas() > 1
 }
 
 fn count_hosts_to_grow(spec: &ServiceSpec) -> u32 {
-    if spec.has_primary() { spec.replicas.min(MEMBERS_FOR_FAILOVER) } else { 2 }
+    if states_sync(spec) {
+        spec.count_fewest_replicas()
+    } else if spec.has_primary() {
+        spec.replicas.min(MEMBERS_FOR_FAILOVER)
+    } else {
+        2
+    }
 }
 
 impl State {
@@ -38,17 +53,27 @@ impl State {
             && (self.cluster.next_raft_id <= 2 || self.rebuild.is_some())
     }
 
+    /// A stated `sync` is a promise to clients. Only a way back from the loss of hosts suspends it, and never a deploy.
+    pub(crate) fn insists_on_sync(&self, spec: &ServiceSpec) -> bool {
+        let deployed = self.services.get(&spec.name).filter(|_| self.reduced_sizes.contains_key(&spec.name));
+        states_sync(spec)
+            && deployed.is_none_or(|now| now.spec.count_fewest_replicas() != spec.count_fewest_replicas())
+    }
+
     /// The size that the service gets with this spec, if that is less than its replicas.
     pub(crate) fn find_reduced_size(&self, spec: &ServiceSpec) -> Option<u32> {
-        if self.level < FeatureLevel::V0_13 || spec.replicas < 2 || !can_start_alone(spec) {
+        if self.level < FeatureLevel::V0_13 || !can_start_alone(spec) || self.insists_on_sync(spec) {
             return None;
         }
         if self.returns_to_one_host(spec) {
             return Some(1);
         }
-        let hosts = self.nodes.values().filter(|node| !node.witness && !node.leaving).count() as u32;
+        let remaining = || {
+            self.nodes.values().filter(|node| self.level < FeatureLevel::V0_14 || !node.is_attested_dead())
+        };
+        let hosts = remaining().filter(|node| !node.witness && !node.leaving).count() as u32;
         // Two hosts with a witness are a complete cluster, in which a database must not stay alone for ever.
-        let is_small = self.nodes.len() <= 2;
+        let is_small = remaining().count() <= 2;
         let reached = match self.reduced_sizes.get(&spec.name) {
             Some(size) => *size,
             None if is_small && !self.has_had_several_instances(spec) => 1,
@@ -93,7 +118,7 @@ impl State {
         if !self.is_on_first_host() {
             return None;
         }
-        if spec.primary.as_ref().is_some_and(|policy| policy.sync_among(1) > 0) {
+        if states_sync(spec) {
             return Some(format!(
                 "{name} waits for more hosts, because its file states primary.sync; remove that key to begin on one host"
             ));
@@ -115,8 +140,9 @@ fn describe_size(spec: &ServiceSpec, size: u32) -> String {
     let ServiceSpec { name, replicas, .. } = spec;
     if spec.has_primary() && size == 1 {
         let hosts = count_hosts_to_grow(spec);
+        let despite = if states_sync(spec) { " in spite of primary.sync" } else { "" };
         format!(
-            "{name} runs alone, so its writes are on one host only; replicas follow once the cluster has {hosts} hosts"
+            "{name} runs alone{despite}, so its writes are on one host only; replicas follow once the cluster has {hosts} hosts"
         )
     } else {
         format!(

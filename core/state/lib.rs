@@ -35,6 +35,7 @@ mod former_services;
 mod front_change;
 mod front_notes;
 mod front_stops;
+mod gone_hosts;
 mod growth;
 mod holds;
 mod host_units;
@@ -107,6 +108,7 @@ pub use deploy_turns::{DeployTurnVerdict, ReleaseAhead};
 pub use file_canary::FileTurn;
 pub use former_services::ReportedData;
 pub use front_stops::{Callers, FrontHandover, Linger};
+pub use gone_hosts::replace_pin;
 pub use operator_access::OperatorDenial;
 pub use part::PartSource;
 pub use part_update::PartUpdate;
@@ -141,6 +143,7 @@ pub use records::data::{
 };
 pub use records::delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot};
 pub use records::deleted_services::{FormerService, PurgeRecord};
+pub use records::gone_hosts::{LoneRestore, MovedPin};
 pub use records::jobs::{JobRecord, TIMELINE_STEP};
 pub use records::names::NameRecord;
 pub use records::nodes::{InventoryStatus, NodeRecord, NodeStanding};
@@ -250,6 +253,10 @@ pub struct State {
     pub slots: SlotTable,
     /// The number of instances of each service that began on one or two hosts, until it has all its replicas.
     pub reduced_sizes: RecordTable<ServiceName, u32>,
+    /// The services whose pins have left a host that is gone for good.
+    pub moved_pins: RecordTable<ServiceName, MovedPin>,
+    /// The databases that are being restored on too few hosts to confirm a write.
+    pub lone_restores: RecordTable<ServiceName, LoneRestore>,
     /// The slots of the services that run on every node.
     pub node_slots: RecordTable<ServiceName, NodeSlots>,
     /// For each service whose two slots swap their roles, the ordinal of the one that is its replica.

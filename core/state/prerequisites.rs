@@ -13,7 +13,7 @@ use crate::{State, Supply};
 /// The networks that every engine has.
 const COMMON_NETWORKS: [&str; 4] = ["bridge", "default", "host", "none"];
 /// How far a chain of `placement.with` is followed.
-const MAX_CARRIERS: usize = 16;
+pub(crate) const MAX_CARRIERS: usize = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Prerequisite {

@@ -218,6 +218,7 @@ impl State {
     }
 
     fn keep_protection(&self, earlier: &Arc<ServiceSpec>) -> ServiceSpec {
+        let earlier = &Arc::new(self.keep_live_pin(ServiceSpec::clone(earlier)));
         let mut spec = ServiceSpec::clone(earlier);
         if let Some(now) = self.services.get(&earlier.name) {
             spec = now.spec.protect_data_of(ServiceSpec::clone(&now.keep_image_state(earlier)));

@@ -186,7 +186,7 @@ impl State {
             },
             remedy: format!("see `quorate versions {name}`").into(),
         })?;
-        let earlier = service.spec.rolled_back_to(&found.spec);
+        let earlier = self.keep_live_pin(service.spec.rolled_back_to(&found.spec));
         if self.level < FeatureLevel::V0_12 {
             return Ok(ServiceRollback { spec: Arc::new(earlier), version: found.version, kept: Vec::new() });
         }

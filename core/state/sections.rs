@@ -94,6 +94,8 @@ sections! {
     26 referrers Written::IfUsed,
     27 node_slots Written::IfUsed,
     74 reduced_sizes Written::IfUsed,
+    131 moved_pins Written::IfUsed,
+    132 lone_restores Written::IfUsed,
     28 holds Written::IfUsed,
     40 primaries Written::IfUsed,
     38 rebalancing Written::IfUsed,

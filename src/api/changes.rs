@@ -135,7 +135,9 @@ pub(super) fn parse_change(state: &State, change: &Change) -> Result<Command, Ap
         Change::Migrate(it) => {
             let slot = crate::lookup::find_slot_or_stack(state, &it.slot)?;
             let to = (!it.to.is_empty()).then(|| it.to.parse()).transpose()?;
-            Command::Migrate { slot, to, parent: None }
+            state
+                .build_migration(slot, to)
+                .map_err(|refusal| write::rejection_error(&refusal, state.revision))?
         }
         Change::ChooseData(it) => data::data_command(state, it)?,
         Change::Restart(it) if it.service.contains('/') => {

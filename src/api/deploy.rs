@@ -434,7 +434,11 @@ pub(super) fn list_notes(state: &State, specs: &[Arc<ServiceSpec>]) -> DeployNot
         },
     );
     let growth = specs.iter().filter_map(|spec| state.note_on_growth(spec));
-    let all = state.notes_on_services(specs).into_iter().chain(times).chain(growth).collect();
+    let moved = specs.iter().filter(|spec| spec.stack.is_none()).filter_map(|spec| {
+        let (gone, heir) = state.find_moved_pin(spec)?;
+        Some(format!("{} is deployed to {heir}, because its node {gone} is gone", spec.name))
+    });
+    let all = state.notes_on_services(specs).into_iter().chain(times).chain(growth).chain(moved).collect();
     DeployNotes { all, informing }
 }
 
@@ -471,6 +475,9 @@ fn describe_deploy(state: &State, specs: &[Arc<ServiceSpec>], replies: &[Service
 /// Lists the changes that a deploy makes to a service, or one entry if the service is new.
 pub(super) fn list_changes(state: &State, spec: &ServiceSpec) -> Vec<FieldChange> {
     let Some(record) = state.services.get(&spec.name) else { return vec![added_service(spec)] };
+    let moved =
+        state.find_moved_pin(spec).map(|(gone, heir)| quorate_state::replace_pin(spec, &gone, Some(&heir)));
+    let spec = moved.as_ref().unwrap_or(spec);
     let mut changes = compare_services(&record.spec, spec, is_scaled_by_hand(&record.versions));
     if record.stopped {
         let old = "true".to_owned();

@@ -29,7 +29,7 @@ pub(crate) fn check_missing_folder(
     let state = node.state();
     let path = &folder.path;
     // A socket or a pipe has no data. A restore is the remedy, so the backups that it makes first must not fail.
-    if Path::new(path).exists() || state.awaits_backup_for_restore(slot) {
+    if folder.is_only_read || Path::new(path).exists() || state.awaits_backup_for_restore(slot) {
         return Ok(());
     }
     let is_lost = (is_mounted_by_service(&state, slot, path) && node.is_healthy(slot))

@@ -129,6 +129,10 @@ pub(crate) fn plan_own_folders(
     for (index, folder) in folders.into_iter().enumerate() {
         let path = &folder.path;
         let has_data = OwnPlace::find(path)?.is_some_and(|place| !is_covered(&place, None));
+        if folder.is_only_read && scope.volumes.is_empty() && (has_data || !saved.contains_key(&folder.name))
+        {
+            continue;
+        }
         let was_restored = journal.history.swaps.iter().any(|swap| swap.folder.path == *path);
         // What a deleted stack has left on this node is newer than its backups.
         let is_newer = journal

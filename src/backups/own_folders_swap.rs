@@ -260,7 +260,7 @@ mod tests {
             fs::write(project.join(folder).join("note"), text).unwrap();
         }
         let path = project.canonicalize().unwrap().join("data").to_str().unwrap().to_owned();
-        let folder = OwnFolder { name: "data".to_owned(), path };
+        let folder = OwnFolder { name: "data".to_owned(), path, is_only_read: false };
         plan_swap(
             &folder,
             (&folder.path, None),

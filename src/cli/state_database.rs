@@ -9,12 +9,16 @@ pub(super) fn find_database_row<'a>(view: &'a ClusterView, member: &DataView) ->
     view.data.get(&member.service.first_slot().to_string()).map(AsRef::as_ref)
 }
 
-/// The commands that undo the restore of this member's database. The text is empty if it was not restored.
+/// The commands that undo the restore of this member's database. The text is empty if it was not restored, or if
+/// none of its earlier data are in reach.
 pub(super) fn describe_way_back(view: &ClusterView, member: &DataView) -> String {
     if member.find_copy_before_restore().is_none() {
         return String::new();
     }
     let name = &member.service;
+    if !view.data_of(name).any(|data| data.find_copy_before_restore().is_some_and(|copy| copy.reachable)) {
+        return String::new();
+    }
     // A member that kept the restored data would win the election.
     let choices = view.data_of(name).filter_map(|data| {
         let slot = data.instance.parse().ok()?;

@@ -103,6 +103,7 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
         | DataChange::RecordBackups { .. }
         | DataChange::Discover { .. }
         | DataChange::Displace { .. }
+        | DataChange::LeaveGoneHost(_)
         | DataChange::CountCopy { .. }
         | DataChange::RecordCopyNumber { .. }
         | DataChange::RenewCopy { .. }

@@ -239,7 +239,7 @@ stack:
   services: [notes-db]
   volumes: [{name: rows, alias: pages, empty: true, per_instance: true}]
   snapshot_in: notes-db
-  folders: [{name: data, path: /srv/notes/data}]
+  folders: [{name: data, path: /srv/notes/data}, {name: conf, path: /srv/notes/conf, only_read: true}]
   excluded_paths: [/srv/notes/data/cache]
 ---
 name: notes-db

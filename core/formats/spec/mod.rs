@@ -201,6 +201,10 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
                 .is_some_and(|stack| !stack.folders.is_empty() || !stack.excluded_paths.is_empty()),
             FeatureLevel::V0_13,
         ),
+        (
+            spec.stack.iter().flat_map(|stack| &stack.folders).any(|folder| folder.is_only_read),
+            FeatureLevel::V0_14,
+        ),
         (spec.keeps_machine_disk(), FeatureLevel::V0_12),
         (spec.listen.is_some() && spec.binds_own_ports(), FeatureLevel::V0_13),
         (spec.database.is_some() && spec.state.backup.is_some(), FeatureLevel::V0_13),

@@ -288,11 +288,22 @@ pub(super) fn write_host_mounts(project: &ComposeProject<'_>, services: &mut [Co
                 service
                     .written_paths
                     .extend((!mount.read_only).then(|| (mount.source.clone(), mount.is_relative)));
+                if mount.read_only && mount.is_relative && is_small(project, &mount.source) {
+                    service.read_paths.push(mount.source.clone());
+                }
                 service.host_ties.push((shipping.tie_of(&mount.source), mount.origin.clone()));
             }
             mount_from_host(mount, service);
         }
     }
+}
+
+/// True for a folder or file that is no larger than a configuration may be.
+fn is_small(project: &ComposeProject<'_>, path: &str) -> bool {
+    project.context.host.is_some_and(|host| match host.pack_folder(path) {
+        Ok(None) => host.read_file(path, MAX_CONFIG_BYTES).is_ok_and(|file| file.is_some()),
+        packed => packed.is_ok(),
+    })
 }
 
 /// Stores a plain file that no container can write as a configuration, even in a project that stays on one host.

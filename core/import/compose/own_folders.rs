@@ -12,7 +12,7 @@ use super::extension_keys::{is_false, list_scalars};
 use super::folder_volumes::name_folder;
 use super::project::ComposeProject;
 use super::service::ComposeService;
-use crate::draft::{ServiceDraft, yaml_map};
+use crate::draft::{ServiceDraft, yaml_plain};
 use crate::names::is_within;
 
 /// As many as a stack may list.
@@ -56,10 +56,36 @@ pub(super) fn choose_own_folders(
     let mut folders: Vec<OwnFolder> = Vec::new();
     for (path, name) in names {
         if folders.len() < MAX_FOLDERS && !folders.iter().any(|outer| is_within(path, &outer.path)) {
-            folders.push(OwnFolder { name, path: path.clone() });
+            folders.push(OwnFolder { name, path: path.clone(), is_only_read: false });
         }
     }
     folders
+}
+
+/// Adds what the containers only read of the project's files. Without those, the project could not start on another host.
+pub(super) fn add_read_folders(
+    project: &ComposeProject<'_>,
+    members: &[&mut ComposeService],
+    folders: &mut Vec<OwnFolder>,
+) {
+    let context = project.context;
+    if !context.options.backs_up_read_paths() || context.host.is_none() {
+        return;
+    }
+    let root = context.find_start_folder();
+    for path in BTreeSet::from_iter(members.iter().flat_map(|member| &member.read_paths)) {
+        let name = name_own_folder(&name_folder(&root, path).0);
+        let clashes = |other: &OwnFolder| {
+            other.name == name || is_within(path, &other.path) || is_within(&other.path, path)
+        };
+        if folders.len() < MAX_FOLDERS
+            && is_folder_name(&name)
+            && !is_whole_host_folder(path)
+            && !folders.iter().any(clashes)
+        {
+            folders.push(OwnFolder { name, path: path.clone(), is_only_read: true });
+        }
+    }
 }
 
 /// The mounts that lie in another mount but lead out of all of them, with their targets. The outer backup has only the link.
@@ -92,8 +118,10 @@ pub(super) fn needs_stack_for_folders(project: &ComposeProject<'_>) -> bool {
 }
 
 pub(super) fn write_own_folders(folders: &[OwnFolder], draft: &mut ServiceDraft) {
-    for OwnFolder { name, path } in folders {
-        let folder = yaml_map([("name", yaml_text(name)), ("path", yaml_text(path))]);
+    for OwnFolder { name, path, is_only_read } in folders {
+        let mut pairs = vec![("name", yaml_text(name)), ("path", yaml_text(path))];
+        pairs.extend(is_only_read.then(|| ("only_read", yaml_plain(true))));
+        let folder = YamlValue::Map(pairs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect());
         draft.push("stack.folders", folder, draft.origin());
     }
 }

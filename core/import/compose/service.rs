@@ -57,6 +57,8 @@ pub(super) struct ComposeService {
     pub host_mounts: Vec<HostMount>,
     /// The sources of its writable mounts from the host, each with whether the file writes it as a relative path.
     pub written_paths: Vec<(String, bool)>,
+    /// The small folders and files beside the project that it mounts read-only from the host.
+    pub read_paths: Vec<String>,
     /// What it uses of one particular host.
     pub host_ties: Vec<(HostTie, SourceKey)>,
 }
@@ -135,6 +137,7 @@ pub(super) fn translate_service<'a>(
 
         host_mounts: Vec::new(),
         written_paths: Vec::new(),
+        read_paths: Vec::new(),
         host_ties: Vec::new(),
         draft,
     };

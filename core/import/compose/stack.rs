@@ -8,7 +8,7 @@ use quorate_model::units::Millis;
 
 use super::extension_keys::{EXTENSION, is_false, is_zero, list_scalars};
 use super::own_folders::{
-    choose_own_folders, move_excluded_paths, needs_stack_for_folders, write_own_folders,
+    add_read_folders, choose_own_folders, move_excluded_paths, needs_stack_for_folders, write_own_folders,
 };
 use super::project::ComposeProject;
 use super::service::ComposeService;
@@ -31,7 +31,7 @@ pub(super) fn build_stack(
     keep_global_volumes(project, services);
     let mut members = Vec::from_iter(services.iter_mut().filter(|service| service.replicas.is_some()));
     let origin = members.first()?.draft.origin();
-    let folders = choose_own_folders(project, &members);
+    let mut folders = choose_own_folders(project, &members);
     let has_data = members.iter().any(|member| !member.volumes.is_empty())
         || DATA_KEYS
             .iter()
@@ -77,6 +77,7 @@ pub(super) fn build_stack(
             draft.push("stack.volumes", YamlValue::Map(keys), field);
         }
     }
+    add_read_folders(project, &members, &mut folders);
     write_own_folders(&folders, &mut draft);
     write_data_keys(project, &members, &mut draft);
     for member in members.iter().filter(|member| !member.is_job) {

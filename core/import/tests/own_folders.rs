@@ -58,3 +58,19 @@ fn the_target_of_a_nested_mount_that_is_a_link_is_a_folder_of_its_own() {
     assert!(stack.folders.iter().any(|folder| folder.path == "/mnt/large"));
     assert!(stack.excludes_path("/mnt/large/cache") && !stack.excludes_path("/mnt/large"));
 }
+
+#[test]
+fn the_small_folders_that_a_pinned_project_only_reads_are_backed_up_unless_they_hold_its_data() {
+    let mounts = "['./app/data:/a', './app:/b:ro', './conf:/c:ro', '/srv/music:/d:ro']";
+    let project = format!("services:\n  web: {{image: web, volumes: {mounts}}}\n");
+    let files = [("compose.yaml", project.as_str()), ("conf/site.conf", "a"), ("app/main.py", "b")];
+    let list_folders = |level| {
+        let imported =
+            try_import(&files, &ImportOptions { level: Some(level), ..default_options() }).unwrap();
+        let stack = imported.services.iter().find_map(|spec| spec.stack.as_ref()).unwrap();
+        Vec::from_iter(stack.folders.iter().map(|folder| (folder.name.clone(), folder.is_only_read)))
+    };
+    let data = ("app+data".to_owned(), false);
+    assert_eq!(list_folders(FeatureLevel::V0_14), [data.clone(), ("conf".to_owned(), true)]);
+    assert_eq!(list_folders(FeatureLevel::V0_13), [data]);
+}

@@ -5,12 +5,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::Relations;
 use super::field_values::parse_constraint;
 use super::relations::insert_placement_relations;
+use super::{Relations, ServiceSpec};
 use crate::document::{
     Field, KeyDoc, YamlMapBuilder, YamlValue, key, yaml_choice, yaml_map, yaml_text, yaml_unquoted,
 };
+use crate::ids::NodeId;
 
 const SPREAD_NAMES: [(&str, Spread); 2] = [("prefer", Spread::Prefer), ("require", Spread::Require)];
 const MAX_CONDITIONS: usize = 64;
@@ -45,7 +46,19 @@ pub struct Constraint {
     pub value: String,
 }
 
+impl ServiceSpec {
+    /// The only node that the service may run on, if a constraint names one.
+    pub fn find_pin(&self) -> Option<NodeId> {
+        self.placement.constraints.iter().find_map(Constraint::to_pin)
+    }
+}
+
 impl Constraint {
+    /// The node of `node == NAME`.
+    pub fn to_pin(&self) -> Option<NodeId> {
+        if self.attribute == "node" && self.equal { self.value.parse().ok() } else { None }
+    }
+
     /// True if the condition holds on the node with this name and these labels.
     pub fn is_met(&self, node: &str, labels: &BTreeMap<String, String>) -> bool {
         let value = if self.attribute == "node" {

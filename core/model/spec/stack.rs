@@ -125,6 +125,7 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("stack.folders", "list", "none", "folders: [{name: data, path: /srv/shop/data}]", "Folders and files of the host that are backed up and restored with the volumes"),
     key("stack.folders.name", "name", "required", "name: data", "Name of the folder in a backup"),
     key("stack.folders.path", "path", "required", "path: /srv/shop/data", "Absolute path on the host"),
+    key("stack.folders.only_read", "true or false", "false", "only_read: true", "Restores the folder only on a host that lacks it"),
     key("stack.excluded_paths", "list", "none", "excluded_paths: [/srv/shop/data/cache]", "Paths of the host that backups leave out"),
 ];
 
@@ -166,7 +167,8 @@ fn parse_folder(item: &Field<'_>) -> Option<OwnFolder> {
             is_folder_name(text).then(|| text.to_owned()).ok_or("this cannot name a folder in a backup")
         })?;
     let path = parse_absolute_path(&map.require("path", "write path: /srv/shop/data")?)?;
-    Some(OwnFolder { name, path })
+    let is_only_read = map.get("only_read").map_or(Some(false), |field| field.parse_bool())?;
+    Some(OwnFolder { name, path, is_only_read })
 }
 
 fn parse_volume(item: &Field<'_>) -> Option<StackVolume> {
@@ -201,6 +203,7 @@ pub(super) fn stack_yaml(stack: &StackSpec) -> YamlValue {
         let mut out = YamlMapBuilder::default();
         out.insert("name", yaml_text(&folder.name));
         out.insert("path", yaml_text(&folder.path));
+        out.insert_flag("only_read", folder.is_only_read);
         out.into_value()
     });
     out.insert_texts("excluded_paths", &stack.excluded_paths);

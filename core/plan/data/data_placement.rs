@@ -338,6 +338,11 @@ fn offer_other_data(
         DataRemedy::Rebuild(slot.clone())
     } else if has_data_elsewhere && chosen.is_some_and(|(holder, _)| holder == node) {
         DataRemedy::Withdraw(slot.clone())
+    } else if ctx.state.is_gone_for_good(node)
+        && standbys.is_empty()
+        && ctx.state.backup_policy(slot).is_some()
+    {
+        DataRemedy::Restore(slot.clone())
     } else {
         DataRemedy::ChooseData(slot.clone())
     };

@@ -1,6 +1,7 @@
 //! Chooses the node for each slot and grants it, and stops the instances that have no place any more.
 
 pub(crate) mod capacity;
+pub(crate) mod gone_hosts;
 pub(crate) mod grants;
 pub(crate) mod host_units;
 pub(crate) mod node_choice;

@@ -51,6 +51,8 @@ fn stop_unwanted(ctx: &mut PlanContext<'_>, slot: &SlotId, record: &SlotRecord, 
         format!("{name} is deleted")
     } else if service.stopped {
         format!("{name} is stopped")
+    } else if ctx.state.lone_restores.contains_key(name) {
+        format!("{name} is restored with one member")
     } else if service.spec.is_on_every_node() {
         format!("{name} runs once on each node that meets its constraints")
     } else if service.swaps_slots() && service.spec.replicas == 1 {

@@ -150,7 +150,7 @@ fn build_command(act: Act, state: &State, hosts: &[SimHost]) -> Option<Command> 
             service,
             PrimaryChange::Request(SwitchRequest { to: None, accepts_loss: true }),
         ),
-        Act::Migrate(slot, to) => Command::Migrate { slot, to, parent: None },
+        Act::Migrate(slot, to) => state.build_migration(slot, to).ok()?,
         Act::MigrateService(service) => {
             let replica = state.services.get(&service).map(|record| state.first_replica(record));
             Command::Migrate { slot: replica.unwrap_or_else(|| service.first_slot()), to: None, parent: None }

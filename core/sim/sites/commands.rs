@@ -139,6 +139,7 @@ impl OperatorCommand {
             DataChange::Confirm { .. }
             | DataChange::Discover { .. }
             | DataChange::Displace { .. }
+            | DataChange::LeaveGoneHost(_)
             | DataChange::AssignStandbys(_)
             | DataChange::TakeStandby(_)
             | DataChange::CountCopy { .. }

@@ -140,6 +140,7 @@ impl EntryApplier<'_> {
             DataChange::UseCopy { node, generation } => {
                 self.choose_data(slot, Some((node.clone(), *generation)), None)
             }
+            DataChange::LeaveGoneHost(step) => self.leave_gone_host(slot, step),
             DataChange::StartEmpty => self.choose_data(slot, None, None),
             DataChange::RestoreStack { wanted, if_latest, scope } => {
                 self.restore_stack(slot, *wanted, *if_latest, scope)

@@ -25,6 +25,9 @@ mod exec_role;
 mod existing_data;
 #[cfg(test)]
 mod first_restore_tests;
+#[cfg(test)]
+mod gone_host_tests;
+mod gone_hosts;
 mod group_jobs;
 mod groups;
 mod growth;
@@ -230,10 +233,12 @@ impl EntryApplier<'_> {
         {
             return answer;
         }
-        let result = self.check_not_stale(proposal).and_then(|()| self.run_command(&proposal.command));
+        let command = self.state.keep_moved_pins(&proposal.command);
+        let result = self.check_not_stale(proposal).and_then(|()| self.run_command(&command));
         if result.is_ok() {
             self.follow_node_change(&proposal.command);
             self.follow_rebuild(&proposal.command);
+            self.follow_gone_hosts();
         }
         let answer = Answer { revision: self.state.revision, result };
         self.audit.extend(AuditRecord::of_answer(proposal, &answer));

@@ -25,7 +25,10 @@ impl EntryApplier<'_> {
             for name in self.state.node_slots.clone().keys() {
                 self.bind_node_slots(name);
             }
-        } else if matches!(command, Command::Leave { .. } | Command::Uncordon { .. }) {
+        } else if matches!(command, Command::Leave { .. } | Command::Uncordon { .. })
+            // A node that was attested dead counts as a host again.
+            || (matches!(command, Command::Rejoin { .. }) && self.state.level >= FeatureLevel::V0_14)
+        {
             self.resize_services();
         }
     }

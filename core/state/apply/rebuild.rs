@@ -4,19 +4,24 @@
 //! A slot with backups becomes one that has yet to start, so it reads its repository, and `lost_data` keeps it from
 //! starting empty. Any other slot keeps the record of its lost data, and waits like one whose node was removed.
 //!
+//! Each service begins with the size that it would have on one new host, and grows as the others join.
+//!
 //! The new nodes stay cordoned until there are as many as before. Otherwise the first would download all data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_model::ids::NodeId;
-use quorate_model::spec::{Constraint, MaxLoss, ServiceSpec};
+use quorate_model::ids::{NodeId, Revision, SlotId};
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::MaxLoss;
 use quorate_model::units::WallMs;
 
 use super::EntryApplier;
-use crate::command::Command;
+use crate::command::{Actor, Command, Proposal};
 use crate::event::{Event, Severity};
-use crate::{OperationKind, RebuildRecord, RecordTable, SlotData, SlotRecord, State};
+use crate::gone_hosts::{is_pinned_to, list_pins, replace_pin};
+use crate::growth::{can_start_alone, states_sync};
+use crate::{OperationKind, RebuildRecord, RecordTable, SlotRecord, State, slot_range};
 
 impl State {
     /// This State without its hosts, ready for the [`Command::Recover`] that admits the first new one. `repository` is
@@ -46,6 +51,7 @@ impl State {
             data_backups: RecordTable::new(),
             backup_moments: RecordTable::new(),
             restores: RecordTable::new(),
+            lone_restores: RecordTable::new(),
             backup_requests: RecordTable::new(),
             runs: self.runs.select(self.runs.keys().filter(|slot| self.finished_run(slot).is_some())),
             ..self.clone()
@@ -61,7 +67,11 @@ impl State {
                 state.operations.remove(id);
             }
         }
+        for name in self.moved_pins.keys() {
+            state.moved_pins.update(name, |moved| moved.undo = None);
+        }
         state.record_lost_data(self);
+        state.begin_on_one_host(at);
         for (name, service) in self.services.iter() {
             // A drill must not take the address of the real site, nor do its scheduled work a second time.
             let disturbs = is_drill && (service.is_job() || !service.spec.addresses.is_empty());
@@ -82,20 +92,52 @@ impl State {
             let Some(service) = lost.services.get(&slot.service).filter(|service| !service.deleting) else {
                 continue;
             };
-            let mut kept = SlotData::default();
+            let had_data_on = lost.find_data_node(slot).or(lost.find_conversion_node(slot));
+            // The first member stands for all. The others are new, and copy it.
+            let slot: &SlotId = if service.spec.has_primary() { &slot.service.first_slot() } else { slot };
+            let mut kept = self.data.get(slot).cloned().unwrap_or_default();
+            self.primaries.remove(&slot.service);
             if self.backup_policy_of(&service.spec).is_some() {
-                if let Some(node) = lost.find_data_node(slot).or(lost.find_conversion_node(slot)) {
+                if let Some(node) = had_data_on.filter(|_| !self.awaits_lost_data(slot)) {
                     self.lost_data.insert(slot.clone(), node.clone());
                 }
-                self.primaries.remove(&slot.service);
                 self.stacks.update(&slot.service, |stack| {
                     stack.is_converting = false;
                     stack.restore = None;
                 });
-            } else if service.spec.own_max_loss() != Some(MaxLoss::All) {
+            } else if service.spec.own_max_loss() != Some(MaxLoss::All) && kept.home.is_none() {
                 kept.home.clone_from(&data.home);
             }
             self.data.insert(slot.clone(), kept);
+        }
+        // A cluster that was lost during its own rebuild may still have awaited data for other members.
+        for slot in lost.lost_data.keys().filter(|slot| lost.is_database(&slot.service) && slot.ordinal > 0) {
+            self.lost_data.remove(slot);
+        }
+    }
+
+    fn begin_on_one_host(&mut self, at: WallMs) {
+        let mut needs_newest_rules = false;
+        for (name, service) in self.services.clone().iter() {
+            if can_start_alone(&service.spec) {
+                self.reduced_sizes.insert(name.clone(), 1);
+                let later = self.slots.range(slot_range(name)).map(|(slot, _)| slot.clone());
+                for slot in Vec::from_iter(later.filter(|slot| slot.ordinal > 0)) {
+                    self.slots.remove(&slot);
+                }
+            }
+            needs_newest_rules |= states_sync(&service.spec) || service.spec.find_pin().is_some();
+        }
+        // A node of an earlier release would neither suspend a stated `sync`, nor remember the pins that move.
+        if needs_newest_rules && self.level < FeatureLevel::V0_14 {
+            let raise = Proposal {
+                request_id: None,
+                actor: Actor::Planner,
+                proposed_at: at,
+                expected_revision: None,
+                command: Command::RaiseLevel { to: FeatureLevel::V0_14 },
+            };
+            self.apply(Revision(self.revision.0 + 1), &[raise]);
         }
     }
 }
@@ -128,7 +170,10 @@ impl EntryApplier<'_> {
         let hosts = self.state.list_hosts_by_age();
         let is_due = self.state.count_awaited_hosts().is_some() && !hosts.is_empty();
         let Some(rebuild) = self.state.rebuild.as_mut().filter(|_| is_due) else { return };
-        let lost = std::mem::take(&mut Arc::make_mut(rebuild).lost_nodes);
+        let mut lost = std::mem::take(&mut Arc::make_mut(rebuild).lost_nodes);
+        if self.state.level >= FeatureLevel::V0_14 {
+            self.record_lost_pins(&mut lost);
+        }
         for host in &hosts {
             if self.state.nodes.get(host).is_some_and(|node| !node.leaving)
                 && self.running_drain(host).is_none()
@@ -146,42 +191,28 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Earlier versions and releases change too, or a rollback would wait for the lost node.
-    fn move_pins(&mut self, old: &NodeId, new: &NodeId) {
-        let repin = |spec: &mut Arc<ServiceSpec>| {
-            if is_pinned_to(spec, old) {
-                let constraints = Arc::make_mut(spec).placement.constraints.iter_mut();
-                for constraint in constraints.filter(|constraint| names_node(constraint, old)) {
-                    constraint.value = new.to_string();
-                }
+    /// Marks the services that are pinned to lost nodes. Those nodes include one that had left with data before the loss.
+    fn record_lost_pins(&mut self, lost: &mut BTreeSet<NodeId>) {
+        for (name, service) in self.state.services.clone().iter() {
+            let had_data = self.state.has_lost_data(name) || self.state.find_stranded_data(name).is_some();
+            lost.extend(list_pins(&service.spec).filter(|_| had_data));
+        }
+        for (name, service) in self.state.services.clone().iter() {
+            for pin in list_pins(&service.spec).filter(|pin| lost.contains(pin)) {
+                let mut moved = self.state.moved_pins.get(name).cloned().unwrap_or_default();
+                moved.from.insert(pin);
+                self.state.moved_pins.insert(name.clone(), moved);
             }
-        };
-        let before = self.state.clone();
-        for name in before.services.keys() {
-            self.change_service(name, |record| {
-                repin(&mut record.spec);
-                record.versions.iter_mut().for_each(|known| repin(&mut known.spec));
-            });
-        }
-        for key in before.releases.keys() {
-            self.state.releases.update(key, |release| {
-                release.members.values_mut().for_each(|member| repin(&mut member.spec));
-            });
-        }
-        for project in before.candidates.keys() {
-            self.state.candidates.update(project, |candidate| {
-                candidate.earlier.values_mut().for_each(|member| repin(&mut member.spec));
-            });
         }
     }
-}
 
-fn names_node(constraint: &Constraint, node: &NodeId) -> bool {
-    constraint.attribute == "node" && constraint.equal && constraint.value == node.as_str()
-}
-
-fn is_pinned_to(spec: &ServiceSpec, node: &NodeId) -> bool {
-    spec.placement.constraints.iter().any(|constraint| names_node(constraint, node))
+    fn move_pins(&mut self, old: &NodeId, new: &NodeId) {
+        self.rewrite_specs(|spec| is_pinned_to(spec, old).then(|| replace_pin(spec, old, Some(new))));
+        // Stored logs expect that every service counts as changed.
+        for name in self.state.services.clone().keys() {
+            self.change_service(name, |_| {});
+        }
+    }
 }
 
 /// Chooses a host for each lost node that has pinned services and no namesake. Hosts with new names come first.

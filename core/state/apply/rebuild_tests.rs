@@ -132,3 +132,39 @@ fn a_rebuilt_cluster_waits_for_its_hosts_and_moves_only_pins_without_a_namesake(
         );
     }
 }
+
+#[test]
+fn a_rebuilt_cluster_is_sized_like_a_new_one_and_grows_with_its_hosts() {
+    let mut cluster = with_repository();
+    cluster.ok(Command::AdmitNode(admission("n3")));
+    cluster.deploy("web", "replicas: 3\nplacement: {spread: require}");
+    let members = |sync: &str| format!("replicas: 3\nstate: data\nprimary: {{hooks: [hooks], sync: {sync}}}");
+    for (name, sync) in [("auto", "auto"), ("stated", "1")] {
+        cluster.deploy(name, &members(sync));
+        for (ordinal, on) in ["n1", "n2", "n3"].into_iter().enumerate() {
+            let member = format!("{name}/{ordinal}");
+            let generation = cluster.grant(&member, on);
+            cluster.ok(Command::ChangeData(slot(&member), DataChange::Confirm { generation, base: None }));
+        }
+        cluster.state.primaries.update(&service(name), |record| (record.has_served, record.term) = (true, 1));
+    }
+    cluster.state.level = FeatureLevel::V0_13;
+    rebuild(&mut cluster, "m1", false);
+    cluster.ok(Command::Uncordon { node: node("m1") });
+    cluster.deploy("stated", &format!("{}\npriority: high", members("1")));
+    let read = |cluster: &Cluster| {
+        ["web", "auto", "stated"].map(|name| {
+            let sync = cluster.state.primaries.get(&service(name)).map_or(0, |record| record.rule().sync);
+            (cluster.state.count_replicas(cluster.state.services.get(&service(name)).unwrap()), sync)
+        })
+    };
+    assert_eq!(read(&cluster), [(1, 0); 3]);
+    assert_eq!(Vec::from_iter(cluster.state.data.keys()), [&slot("auto/0"), &slot("stated/0")]);
+    cluster.ok(Command::AdmitNode(new_host("m2")));
+    assert_eq!(read(&cluster), [(2, 0), (1, 0), (2, 1)]);
+    // A deploy that states `sync` is no way back from a loss, so it is obeyed at once.
+    cluster.deploy("auto", &members("1"));
+    assert_eq!(read(&cluster), [(2, 0), (3, 1), (2, 1)]);
+    cluster.ok(Command::AdmitNode(new_host("m3")));
+    assert_eq!(read(&cluster), [(3, 0), (3, 1), (3, 1)]);
+}

@@ -233,6 +233,9 @@ impl EntryApplier<'_> {
             self.reset_job_progress(&record, cause);
         }
         self.redirect_first_starts(&record.spec);
+        if self.state.insists_on_sync(&record.spec) {
+            self.state.reduced_sizes.remove(&name);
+        }
         record.versions.insert(0, self.new_version_record(version, &record.spec, cause));
         record.changed = self.state.revision;
         trim_versions(self.state, &name, &mut record);

@@ -73,12 +73,25 @@ pub enum DataChange {
     /// A standby puts aside its last copy of volumes that were emptied, or of the whole folder if `copy` names none.
     /// `others` are the earlier such copies that it still has.
     KeepEmptied { copy: crate::ReducedCopy, others: Vec<Token>, is_routine: bool },
+    /// The service of this slot gets away from a host that is gone for good.
+    LeaveGoneHost(GoneHostStep),
     /// This backup lacks these own folders, so its restore leaves them as they are.
     LeaveFolders { backup: BackupId, paths: Vec<String> },
     /// This standby cannot save its last copy of emptied volumes, or of the whole folder if none is named.
     DropEmptied { node: NodeId, volumes: std::collections::BTreeSet<String>, why: String },
     /// The numbers of the slot's standby copies have been compared with those of their source.
     CompareCopies(crate::CopyFinding),
+}
+
+/// One step away from a host that is gone for good.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GoneHostStep {
+    /// The service and those that are tied to it are pinned to this node instead, or else to the one with the fewest instances.
+    MovePin(Option<NodeId>),
+    /// The new node lacks this address, so the service publishes its ports on one that the node has.
+    ReplaceAddress(core::net::IpAddr),
+    /// The restore of this database ends with its first member alone.
+    RestoreAlone,
 }
 
 /// The data that a client has put into the state folders of one node before a deploy.
@@ -95,6 +108,7 @@ impl DataChange {
             Self::RecordBackups { news: BackupNews::Moments(_), .. } => FeatureLevel::V0_14,
             Self::Restore(_) | Self::RecordBackups { .. } => FeatureLevel::V0_11,
             Self::AdoptImageVolumes(_) => FeatureLevel::V0_11,
+            Self::LeaveGoneHost(_) => FeatureLevel::V0_14,
             Self::RequestRestore { .. }
             | Self::AnswerRestore { .. }
             | Self::RestoreStack { .. }
@@ -128,6 +142,9 @@ impl DataChange {
             }
             Self::StartEmpty => Some(format!("state {slot} --empty")),
             Self::KeepCurrent => Some(format!("state {slot} --keep")),
+            Self::LeaveGoneHost(GoneHostStep::MovePin(None)) => Some(format!("migrate {slot}")),
+            Self::LeaveGoneHost(GoneHostStep::MovePin(Some(to))) => Some(format!("migrate {slot} --to {to}")),
+            Self::LeaveGoneHost(GoneHostStep::ReplaceAddress(_) | GoneHostStep::RestoreAlone) => None,
             Self::Restore(wanted) | Self::RequestRestore { wanted, .. } => {
                 Some(format!("state {slot} --restore {wanted}"))
             }

@@ -1,6 +1,7 @@
 //! The details of the waits for a limit, an operation, a stop, data or another service, and their wording.
 
 use quorate_formats::verdicts::write_referral;
+use quorate_model::data_backup::WantedBackup;
 use quorate_model::disk::DiskTrouble;
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Version};
 use quorate_model::job::RunKey;
@@ -156,6 +157,8 @@ worded! {
             "To rebuild it from the primary now: {empty}";
         Withdraw(slot: SlotId) where keep = Act::KeepData(slot.clone()) =>
             "To withdraw the choice of that copy, and start it on its newest data: {keep}";
+        Restore(slot: SlotId) where restore = Act::Restore(slot.clone(), WantedBackup::Latest) =>
+            "To start it on another node from the newest backup: {restore}";
         ChooseData(slot: SlotId) => "{}", write_referral("To start it on an older copy or empty instead", slot);
     }
 

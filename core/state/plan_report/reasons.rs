@@ -43,6 +43,11 @@ worded! {
 
         // The start of an instance.
         PlacedNext => "it will be placed as soon as another change to it has been recorded";
+        PinnedToGoneNode(node: NodeId, slot: SlotId) where migrate = Act::Migrate(slot.clone(), None) =>
+            "it may only run on {node}, which is gone; to start it on another node: {migrate}";
+        PinnedWithGoneData(node: NodeId, way_out: Box<Advice>) where way = way_out =>
+            "it may only run on {node}, which is gone with its data; {way}";
+        NeedsUpgradeToLeave { why: String } => "it cannot leave the hosts that are gone yet: {why}";
         AddressClaimed(ip: IpAddr, other: SlotId, node: NodeId) =>
             "{other} may still hold {ip} on {node}; see quorate why {other}";
         AddressConfigured { ip: IpAddr, interface: String, node: NodeId } =>

@@ -104,6 +104,7 @@ impl State {
     /// The number of wanted slots. After scaling down, surplus members stay until the others have all their writes.
     pub(crate) fn count_wanted(&self, service: &ServiceRecord) -> u32 {
         match service.wanted_count().min(self.size_of(&service.spec)) {
+            1.. if self.lone_restores.contains_key(&service.spec.name) => 1,
             wanted @ 1.. if service.spec.has_primary() => {
                 wanted.max(self.count_voting_members(&service.spec.name))
             }

@@ -9,6 +9,7 @@ pub(crate) mod cluster_backup;
 pub(crate) mod data;
 pub(crate) mod delegated;
 pub(crate) mod deleted_services;
+pub(crate) mod gone_hosts;
 pub(crate) mod jobs;
 pub(crate) mod names;
 pub(crate) mod nodes;

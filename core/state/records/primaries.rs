@@ -45,9 +45,10 @@ pub struct SyncRule {
 }
 
 impl SyncRule {
-    /// The rule that a service file asks for, with this many members.
+    /// The rule that a service file asks for, with this many members. A member that runs alone has nobody to ask.
     pub(crate) fn of_spec(spec: &ServiceSpec, members: u32) -> Self {
-        Self { members, sync: spec.primary.as_ref().map_or(0, |policy| policy.sync_among(members)) }
+        let policy = spec.primary.as_ref().filter(|_| members != 1);
+        Self { members, sync: policy.map_or(0, |policy| policy.sync_among(members)) }
     }
 }
 

@@ -172,6 +172,18 @@ fn an_election_asks_only_for_the_nodes_that_it_needs() {
 }
 
 #[test]
+fn wording_an_election_among_removed_nodes_is_not_waited_for() {
+    let mut view = build_view(scenes::lose_two_members);
+    view.decisions.clear();
+    for name in [node(&view, 4), node(&view, 5)] {
+        view.nodes.remove(&name);
+    }
+    let [_, happened, _, advice] = read_lines(&view, 200, 0);
+    assert!(happened.contains("n4 and n5 are gone"), "{happened}");
+    assert!(advice.starts_with("Press K to choose other data for db"), "{advice}");
+}
+
+#[test]
 fn only_the_remedies_that_help_are_named() {
     let calm = build_cluster(0, 0);
     let remedies = |fault: fn(&mut ClusterView)| Situation::of(&build_view(fault)).remedies().to_vec();

@@ -2,20 +2,18 @@
 
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::observation::ExitKind;
-use quorate_state::Act;
-use quorate_state::plan_report::{Choice, ChoiceAction, Comeback, Decision, Question};
 use quorate_view::{
-    ClusterView, DataCopyKind, DataView, Health, InstanceState, InstanceView, NodeState, ProblemKind,
-    ServiceView, Severity, SiteCause, SiteView, VerdictWord,
+    ClusterView, DataCopyKind, DataView, Health, InstanceState, InstanceView, ProblemKind, ServiceView,
+    Severity, SiteCause, SiteView, VerdictWord,
 };
 
+use super::elections::word_election;
+use super::gone_hosts::{advise_moving_pin, advise_restore, word_gone_members};
 use super::hosts::word_remedy;
-use crate::choice_table::find_lead_outcome;
 use crate::damage::Damage;
 use crate::fitted_text::{FittedText, NARROWEST_LINE, cut_to_width, forms};
 use crate::narrator::{Narrator, StatusLines};
-use crate::outcomes::word_choice_loss;
-use crate::phrases::{capitalize, count_noun, format_share, format_span, name_some, pick, quote_text};
+use crate::phrases::{capitalize, count_noun, format_share, format_span, quote_text};
 use crate::remedy::{Remedy, RemedySubject};
 use crate::trouble::list_ailing_instances;
 
@@ -125,11 +123,22 @@ impl ServiceTopic {
                 let counted = count_noun(count, "service");
                 let whom = if count == 1 { worst.to_string() } else { counted.clone() };
                 let why = Remedy::Why(RemedySubject::Service(worst.clone()));
+                let pin = narrator.find_service(worst).and_then(|service| service.spec.find_pin());
                 let mut waits = list_ailing_instances(narrator.view, worst).flat_map(|it| &it.waiting);
                 let advice = if waits.any(|wait| wait.own_port_taken) {
                     forms![
                         "A fixed port allows one instance on each node: ask for fewer replicas, set `port: auto`, or add a node.",
                         "Ask for fewer replicas, set `port: auto`, or add a node.",
+                    ]
+                } else if let Some(pin) = pin {
+                    let repair = if narrator.find_node(&pin).is_some() {
+                        "make it fit there"
+                    } else {
+                        "let that node join"
+                    };
+                    forms![
+                        "{worst} may only run on {pin}: {repair}, or deploy it for another node.",
+                        "It may only run on one node: {repair}.",
                     ]
                 } else {
                     forms!["Make room, or add a node."]
@@ -170,99 +179,6 @@ pub(crate) fn word_health(service: &ServiceView) -> FittedText {
             "{healthy} instances are healthy."
         ],
     }
-}
-
-fn word_election(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
-    let name = &service.name;
-    let members = service.primary.iter().flat_map(|primary| &primary.members);
-    let is_silent =
-        |node: &&NodeId| narrator.find_node(node).is_some_and(|node| node.state != NodeState::Alive);
-    let silent: Vec<NodeId> =
-        members.filter_map(|member| member.node.as_ref()).filter(is_silent).cloned().collect();
-    let names = name_some(&silent, "and");
-    let does = pick(silent.len(), "does", "do");
-    let is_held = service.relations.hold.is_some();
-    let cause = if is_held && silent.is_empty() {
-        forms!["None is elected while it is held."]
-    } else if is_held {
-        forms!["It is held, and {names} {does} not answer.", "It is held."]
-    } else if silent.is_empty() {
-        forms!["Its members are electing one."]
-    } else {
-        forms!["{names} {does} not answer."]
-    };
-    let happened = forms!["{name} has no primary.", "A service has no primary."].followed_by(&cause);
-    let cost = forms![
-        "{name} takes no writes until a member is promoted.",
-        "It takes no writes until a member is promoted."
-    ];
-    // Neither a node's return nor a forced promotion overrides a hold.
-    if is_held {
-        let unhold = narrator.name_act(Act::Unhold(name.clone()));
-        let advice = forms!["Run `{unhold}` to allow an election.", "End the hold to allow an election."];
-        return narrator.lines(
-            "NO PRIMARY",
-            happened,
-            cost,
-            advice.followed_by(&narrator.quote_runbook(name.as_str())),
-        );
-    }
-
-    let decision = narrator.find_decision(&Question::Election { service: name.clone() });
-    let forced = decision.and_then(|decision| {
-        let choice =
-            decision.choices.iter().find(|it| matches!(it.action, ChoiceAction::ForcePrimary { .. }))?;
-        let is_alone = choice.outcomes.iter().any(|it| matches!(it.comeback, Comeback::Down { .. }));
-        Some((word_choice_loss(narrator, choice, find_lead_outcome(decision)), is_alone))
-    });
-    let sufficient = decision.map(list_sufficient_returns).unwrap_or_default();
-    let follows_recovery = silent.iter().any(|node| narrator.view.awaits_rejoin(node));
-    let [repair, plain_repair] = match silent.len() {
-        0 => ["Wait"; 2].map(str::to_owned),
-        2.. if sufficient.iter().any(|node| narrator.is_startable(node)) && !follows_recovery => {
-            let names = name_some(&narrator.pick_startable(sufficient), "or");
-            [format!("Bring {names} back"), "Bring a node back".to_owned()]
-        }
-        _ => narrator.word_return(&silent, false),
-    };
-    let advice = match forced {
-        Some(([loss, ..], is_alone)) => {
-            let remedy = Remedy::ForcePrimary(name.clone());
-            let offer = narrator.offer(&remedy, "promote a member now");
-            let brief_offer = narrator.offer(&remedy, "promote");
-            let risk = if loss.is_empty() { "" } else { ", which may lose writes" };
-            let outcome = if is_alone {
-                format!("{risk}. It takes writes once it has a replica, or you deploy primary.sync: 0")
-            } else {
-                format!(": {name} then takes writes again{loss}")
-            };
-            forms![
-                "{repair}, or {offer}{outcome}.",
-                "{repair}, or {offer}{risk}.",
-                "{repair}, or {brief_offer}{risk}.",
-                "{plain_repair}, or {brief_offer}{risk}.",
-                "{plain_repair}, or promote{risk}.",
-            ]
-        }
-        // The planner lists no decision for an election that ends by itself.
-        None if decision.is_none() && !silent.is_empty() && !follows_recovery => forms![
-            "Wait a few seconds. If no member is promoted, bring {names} back.",
-            "Wait a few seconds: a member is usually promoted by then.",
-        ],
-        None => forms!["{repair}.", "{plain_repair}."].followed_by(&narrator.ask_about_service(name)),
-    };
-    narrator.lines("NO PRIMARY", happened, cost, advice.followed_by(&narrator.quote_runbook(name.as_str())))
-}
-
-/// Lists the nodes of which each would end an election by its return alone.
-fn list_sufficient_returns(decision: &Decision) -> Vec<&NodeId> {
-    let helps =
-        |choice: &&Choice| !choice.outcomes.iter().any(|it| matches!(it.comeback, Comeback::Down { .. }));
-    let returns = decision.choices.iter().filter(helps).filter_map(|choice| match &choice.action {
-        ChoiceAction::BringBack { node } => Some(node),
-        _ => None,
-    });
-    returns.collect()
 }
 
 /// Returns the instance of a service that has failed or is unhealthy.
@@ -329,10 +245,21 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
     let failing = find_failing_instance(narrator.view, name);
     // A service of a stack is down for the stack's data, and the choice is made there.
     let of_stack = service.spec.stack_owner().into_iter().flat_map(|owner| narrator.view.data_of(owner));
+    let of_owner = service.spec.stack_owner().into_iter().flat_map(|owner| narrator.view.data_of(owner));
     let reverted = data().chain(of_stack).find(|data| data.is_reverted() && data.choice.is_none());
     let mut lines = if let Some(data) = reverted {
         word_reverted_data(narrator, state, data)
-    } else if let Some(data) = data().find(|data| data.waits && is_down) {
+    } else if let Some((cause, advice)) = is_down.then(|| word_gone_members(narrator, service)).flatten() {
+        let happened = forms!["{name} takes no writes.", "A service takes no writes."].followed_by(&cause);
+        let cost = forms!["Too few members are left to confirm a write."];
+        narrator.lines(state, happened, cost, advice.followed_by(&narrator.ask_about_service(name)))
+    } else if let Some(advice) = advise_moving_pin(narrator, service) {
+        let happened = forms![
+            "{name} may only run on a node that is gone.",
+            "A service may only run on a node that is gone."
+        ];
+        narrator.lines(state, happened, word_health(service), advice)
+    } else if let Some(data) = data().chain(of_owner).find(|data| data.waits && is_down) {
         word_unreachable_data(narrator, data)
     } else if let Some(instance) = failing
         && let Some(why) = &instance.pause_reason
@@ -441,9 +368,15 @@ fn word_unreachable_data(narrator: &Narrator<'_>, data: &DataView) -> StatusLine
         .wait_reason
         .as_deref()
         .map(|reason| format!("{name} waits for its data: {}.", quote_text(reason)));
+    let happened =
+        FittedText::new(reason).or(forms!["{name} waits for its data.", "An instance waits for its data."]);
+    if let Some(advice) = advise_restore(narrator, data) {
+        let cost = forms!["Its newest data are gone. A backup lacks the writes since it was made."];
+        return narrator.lines("DOWN", happened, cost, advice);
+    }
     narrator.lines(
         "DOWN",
-        FittedText::new(reason).or(forms!["{name} waits for its data.", "An instance waits for its data."]),
+        happened,
         forms!["It stays down until they are back, or you choose other data."],
         narrator.advise(
             &Remedy::ChooseData(data.instance.clone()),

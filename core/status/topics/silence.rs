@@ -10,9 +10,11 @@ use quorate_view::{
     ShutdownView,
 };
 
+use super::gone_hosts::advise_restore;
+use super::missing_data::{word_data_wait, word_other_data};
 use crate::aftermath::{Aftermath, ManyDataWaits};
 use crate::choice_table::{age_loss, find_lead_outcome, find_worst_loss};
-use crate::damage::{Damage, may_still_serve, word_down};
+use crate::damage::Damage;
 use crate::fitted_text::{FittedText, forms};
 use crate::narrator::{Narrator, StatusLines};
 use crate::outcomes::{find_lead_slot, word_loss, word_outcome};
@@ -287,6 +289,9 @@ impl SilentNodes {
         let cost = word_data_wait(narrator, slot, node)
             .followed_by(&FittedText::new(restarting.into_iter().chain(others)));
 
+        if let Some(advice) = narrator.view.data.get(slot).and_then(|data| advise_restore(narrator, data)) {
+            return (self.lead_with_count(cost), advice);
+        }
         let [repair, plain_repair] = narrator.word_return(std::slice::from_ref(node), self.is_split);
         let remedy = Remedy::ChooseData(slot.to_owned());
         let how = word_other_data(narrator, slot, node).unwrap_or("empty");
@@ -538,35 +543,6 @@ fn advise_during_fence(narrator: &Narrator<'_>, node: &NodeId) -> FittedText {
     } else {
         forms!["Wait: {node} is being powered off.", "Wait: the node is being powered off."]
     }
-}
-
-/// Says on what else than an empty folder the instance could start.
-fn word_other_data(narrator: &Narrator<'_>, slot: &str, node: &NodeId) -> Option<&'static str> {
-    if has_other_copy(narrator, slot, node) {
-        return Some("on an older copy");
-    }
-    narrator.view.data.get(slot)?.list_backups().first().map(|_| "on a backup")
-}
-
-fn has_other_copy(narrator: &Narrator<'_>, slot: &str, node: &NodeId) -> bool {
-    match narrator.find_decision(&Question::MissingData { slot: slot.to_owned(), node: node.clone() }) {
-        Some(decision) => decision.choices.iter().any(|it| matches!(it.action, ChoiceAction::UseCopy { .. })),
-        None => {
-            narrator.view.data.get(slot).is_some_and(|data| data.other_copies().any(|copy| copy.reachable))
-        }
-    }
-}
-
-fn word_data_wait(narrator: &Narrator<'_>, slot: &str, node: &NodeId) -> FittedText {
-    let name = narrator.name_slot(slot);
-    let which = if word_other_data(narrator, slot, node).is_some() { "newest" } else { "only" };
-    let down =
-        word_down(narrator.find_owner(slot).is_some_and(|it| may_still_serve(narrator.view, &it.name)));
-    forms![
-        "{name} is {down}: its {which} data are on {node}.",
-        "{name} is {down}: its {which} data are there.",
-        "An instance is {down}: its {which} data are out of reach.",
-    ]
 }
 
 /// Names the first instance that restarts without anybody's help.

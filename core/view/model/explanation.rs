@@ -96,6 +96,11 @@ impl WaitingView {
         self.kind == "no_node_fits"
     }
 
+    /// True if the instance has no data, and may only run on a node that is gone for good.
+    pub fn is_pinned_to_gone_node(&self) -> bool {
+        self.tag.as_deref() == Some("pinned_to_gone_node")
+    }
+
     /// True if the wait is for an engine that does not answer.
     pub fn awaits_engine(&self) -> bool {
         self.tag.as_deref() == Some("awaits_engine")

@@ -53,6 +53,7 @@ const ADDITIONS: &[Addition] = &[
     field(Level::V0_13, "PrimaryPolicy", "is_sync_auto"),
     field(Level::V0_13, "StackSpec", "folders"),
     field(Level::V0_13, "StackSpec", "excluded_paths"),
+    field(Level::V0_14, "OwnFolder", "is_only_read"),
     field(Level::V0_14, "RoutePolicy", "timeout"),
     field(Level::V0_14, "RoutePolicy", "maintenance"),
     field(Level::V0_14, "RoutePolicy", "maintenance_page"),

@@ -54,7 +54,7 @@ impl Types {
         add!(spec::Workload, spec::ContainerEngine, spec::PullPolicy, spec::Transport, spec::UnitSource);
         add!(spec::MachineNetwork, spec::MachineGraphics, spec::HealthProbe, spec::RestartWhen, spec::Spread);
         add!(spec::OnFailure, spec::OnChange, DatabaseSpec, DatabaseKind, FirstData);
-        add!(spec::DataBackupPolicy, spec::StackSpec);
+        add!(spec::DataBackupPolicy, spec::StackSpec, quorate_model::own_folders::OwnFolder);
         add!(spec::RoutePolicy, quorate_model::front::FrontSpec);
         types
     }

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::NodeId;
 use quorate_model::primary::{MemberDuty, MemberProblem, MemberProblemKind};
 use quorate_state::event::Severity;
 use quorate_state::primaries::{MemberSet, MemberStanding, SyncRule};
-use quorate_state::{Act, Advice, advise};
+use quorate_state::{Act, Advice, State, advise};
 
 use crate::context::ViewContext;
 use crate::model::primaries::{PrimaryPhase, PrimaryView, ServiceMemberView};
@@ -43,7 +44,7 @@ pub(crate) fn add_primary(ctx: &ViewContext<'_>, row: &mut ServiceView) {
         let members = view.members.iter().map(ServiceMemberView::describe);
         let problems = list_problems(&view).map(|(member, problem)| describe_problem(member, problem));
         why.because.splice(0..0, members.chain(problems).chain([describe_promise(&set)]));
-        why.next.splice(0..0, list_next_steps(&set));
+        why.next.splice(0..0, list_next_steps(ctx.state, &set));
         add_to_verdict(ctx, &set, &view, row);
         add_outdated_recipe(row);
     }
@@ -261,7 +262,19 @@ fn describe_promise(set: &MemberSet<'_>) -> String {
     }
 }
 
-fn list_next_steps(set: &MemberSet<'_>) -> Vec<NextStepView> {
+/// True if the database has backups, and so many members are gone for good that the rest cannot elect or cannot write.
+fn needs_restore(state: &State, set: &MemberSet<'_>) -> bool {
+    let is_gone = |member: &&MemberStanding<'_>| member.node.is_some_and(|node| state.is_gone_for_good(node));
+    let gone = set.members.iter().filter(is_gone).count();
+    let cannot_elect = set.record.holder.is_none() && gone > set.record.rule().sync as usize;
+    state.scope.is_none()
+        && gone > 0
+        && (cannot_elect || state.lacks_hosts_for_writes(set.name))
+        && state.backup_policy(&set.name.first_slot()).is_some()
+        && !state.is_database_restoring(set.name)
+}
+
+fn list_next_steps(state: &State, set: &MemberSet<'_>) -> Vec<NextStepView> {
     let mut steps = Vec::new();
     let mut add = |what: String, condition: Advice| {
         steps.push(NextStepView { what, when_ms: None, condition: Some(condition) });
@@ -272,6 +285,16 @@ fn list_next_steps(set: &MemberSet<'_>) -> Vec<NextStepView> {
             force = Act::ForcePrimary(set.name.clone())
         );
         add("the furthest member that has answered is promoted".to_owned(), condition);
+    }
+    if needs_restore(state, set) {
+        let condition = advise!(
+            "you accept that the writes since that backup are lost: {restore}",
+            restore = Act::Restore(set.name.first_slot(), WantedBackup::Latest)
+        );
+        add(
+            "it starts on its newest backup on the hosts that are left, and takes writes".to_owned(),
+            condition,
+        );
     }
     if set.record.rule() != set.wanted_rule {
         let SyncRule { members, sync } = set.wanted_rule;
@@ -289,8 +312,11 @@ fn list_next_steps(set: &MemberSet<'_>) -> Vec<NextStepView> {
         }
         for member in set.within(set.wanted_rule).filter(|member| !member.is_heard) {
             let Some(node) = member.node else { continue };
-            let condition =
-                format!("{node} stays silent for {}, and another node is free", set.policy.rebuild_after);
+            let condition = if state.nodes.contains_key(node) {
+                format!("{node} stays silent for {}, and another node is free", set.policy.rebuild_after)
+            } else {
+                "another node joins or is free".to_owned()
+            };
             add(format!("{} is rebuilt from the primary", member.slot), condition.into());
         }
     }

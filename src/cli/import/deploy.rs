@@ -209,6 +209,10 @@ impl ImportedDeploy {
     ) -> Result<(Self, UnlistedServices), ApiError> {
         let fetched = fetch_view(client, false).await?;
         let edited_node = files.find_edited_node(&fetched.view);
+        // The project may have left the node that its release was deployed to.
+        if files.options.node.is_some() && edited_node.is_some() {
+            files.options.node.clone_from(&edited_node);
+        }
         let node = files
             .options
             .node

@@ -17,6 +17,7 @@ mod fault_moves;
 mod fencing;
 mod fronts;
 mod full_disks;
+mod gone_hosts;
 mod holds;
 mod host_network;
 mod host_units;
