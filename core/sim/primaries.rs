@@ -132,7 +132,7 @@ pub(super) fn corrupt_rules(ctx: &SimContext, state: &mut State) {
 mod tests {
     use super::*;
     use crate::faults::SimFault;
-    use crate::script::{ClusterShape, Script};
+    use crate::script::{ClusterShape, Expectation, ExpectedFact, Script};
     use crate::tests::finds_in;
     use crate::{CoverageEvent, PlantedBugs, run};
 
@@ -265,6 +265,33 @@ mod tests {
             restores += u32::from(outcome.counts.contains_key(&CoverageEvent::BackupsFetched));
         }
         assert!(restores >= 9, "only {restores} restores");
+    }
+
+    /// Two witnesses keep the quorum while the hosts of the first two members are attested dead.
+    #[test]
+    fn a_restore_on_the_last_host_holds_whenever_the_others_return() {
+        let mut alone = 0;
+        for case in 0..8 {
+            let mut script = with_restore();
+            script.shape = ClusterShape { hosts: 5, witnesses: vec![3, 4], ..ClusterShape::default() };
+            script.steps.last_mut().unwrap().at_us = 12_000_000;
+            for (host, name) in ["n1", "n2"].into_iter().enumerate() {
+                let attest = Command::AttestDead { node: name.parse().unwrap(), reason: "burnt".to_owned() };
+                script = script
+                    .with_fault(7_000, SimFault::Reboot { host, ms: 5_000 + case * case * 100 })
+                    .with_request(11_000, attest);
+            }
+            let expect = Arc::from([Expectation {
+                at_us: 16_500_000,
+                fact: ExpectedFact::Runs { slot: "store/0".parse().unwrap(), on: vec![2] },
+            }]);
+            let script = Some(Arc::new(script));
+            let options = SimOptions { script, expect, faults_ms: 26_000, ..SimOptions::default() };
+            let outcome = run(FIRST_DATABASE_SEED + case, &options);
+            assert_eq!(outcome.violations, [], "case {case}");
+            alone += u32::from(outcome.unmet.is_empty());
+        }
+        assert!(alone > 0, "no restore has put store/0 on the last host");
     }
 
     #[test]
