@@ -123,14 +123,14 @@ impl<'a> MountHistory<'a> {
     fn follow(&self, earlier: &ServiceSpec, first: &PathMount) -> Result<Trace<'a>, MountConflict> {
         let mut trace = Trace { mount: first.clone(), moved_by: None };
         let mut before = list_mounts(earlier);
-        for (index, (spec, usage)) in self.later.iter().enumerate() {
+        let last = self.later.last().map(|(spec, _)| list_mounts(spec)).unwrap_or_default();
+        for (spec, usage) in self.later {
             if (self.has_passed_on)(&trace.mount.storage) {
                 break;
             }
             let mut mounts = list_mounts(spec);
             mounts.extend(self.find_image_mount(spec, &trace.mount.path));
-            let step =
-                VersionStep { before: &before, mounts: &mounts, is_last: index + 1 == self.later.len() };
+            let step = VersionStep { before: &before, mounts: &mounts, last: &last };
             let is_proven = matches!(usage, MountUse::Healthy | MountUse::Released);
             match step.judge(spec, &trace.mount) {
                 PathChange::Nothing => {}
@@ -231,7 +231,8 @@ enum PathChange {
 struct VersionStep<'a> {
     before: &'a [PathMount],
     mounts: &'a [PathMount],
-    is_last: bool,
+    /// The mounts of the newest version of all.
+    last: &'a [PathMount],
 }
 
 impl VersionStep<'_> {
@@ -243,8 +244,12 @@ impl VersionStep<'_> {
         let was_mounted = |mount: &PathMount| self.before.iter().any(|it| it.storage == mount.storage);
         let holder = self.mounts.iter().find(|mount| old.storage.lies_in(&mount.storage));
         match (cover.filter(|mount| mount.may_have_data()), holder) {
-            (Some(new), Some(holder)) if new.is_at(&old.path) && !was_mounted(new) => {
-                if holder.is_writable && self.is_last {
+            (Some(new), Some(_)) if new.is_at(&old.path) && !was_mounted(new) => {
+                if self
+                    .last
+                    .iter()
+                    .any(|it| it.is_writable && !it.is_at(&old.path) && old.storage.lies_in(&it.storage))
+                {
                     PathChange::Unclear(new.storage.clone())
                 } else {
                     PathChange::Replaced(new.clone())
@@ -265,6 +270,7 @@ impl VersionStep<'_> {
                     new.may_have_data()
                         && find_volume(spec, new).is_none_or(is_copied_folder)
                         && !was_mounted(new)
+                        && !new.storage.lies_in(&old.storage)
                         && self.before.iter().all(|it| !it.is_at(&new.path))
                 };
                 let copy = self.mounts.iter().find(may_be_copy).filter(|_| was_mounted(old));

@@ -6,8 +6,8 @@ use quorate_model::own_folders::OwnFolder;
 use quorate_model::spec::Constraint;
 
 use super::*;
-use crate::ReleaseFate;
 use crate::command::RolloutAction;
+use crate::{ReleaseFate, RolloutStage};
 
 const OTHER_NAMED: &str = "volumes: ['large:/data']";
 const THIRD_FOLDER: &str = "mounts: ['/srv/c:/data']";
@@ -33,6 +33,13 @@ fn list_places(spec: &ServiceSpec) -> Vec<String> {
     places
 }
 
+/// No instance runs here, so no planner ends the rollouts of a release.
+fn finish_rollouts(cluster: &mut Cluster) {
+    for name in cluster.state.rollouts.clone().keys() {
+        cluster.state.rollouts.update(name, |progress| progress.stage = RolloutStage::Done);
+    }
+}
+
 impl Project {
     /// Returns the number of the release.
     fn begin(&mut self, file: File, edit: impl Fn(&mut ServiceSpec)) -> u64 {
@@ -55,6 +62,7 @@ impl Project {
         self.fill(file);
         self.advance(number, ReleaseStep::Through(vec![service(file.name)]));
         assert_eq!(self.cluster.state.current_release(&shop()).unwrap().0, number);
+        finish_rollouts(&mut self.cluster);
     }
 
     fn release(&mut self, file: File) {
@@ -202,6 +210,7 @@ fn return_to_first(releases: &[&[(&str, &str)]], name: &str) -> String {
         for step in [ReleaseStep::Prepared, through] {
             cluster.ok(Command::AdvanceRelease { project: shop(), number, step });
         }
+        finish_rollouts(&mut cluster);
     }
     cluster.ok(roll_back("shop", Some(1)));
     let file = cluster.state.services.get(&service(name)).unwrap().spec.to_yaml();
