@@ -117,7 +117,7 @@ is_static_for() { # FORM PROGRAM
 
 run_form() { # ARGUMENT..
   read_row "$form"
-  if [[ $form =~ ^site\ (year|upgrade)$ && $# != 0 ]]; then
+  if [[ $form =~ ^site\ (year|upgrade|ways-back)$ && $# != 0 ]]; then
     [ "$1" = new ] || QUORATE_SEED=$1
     shift
   fi

@@ -19,6 +19,7 @@ mod releases;
 mod rented;
 mod scripted;
 mod uploads;
+mod ways_back;
 mod year;
 
 use std::fs;
