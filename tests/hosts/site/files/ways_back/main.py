@@ -209,7 +209,7 @@ def draw_ways(seed: int, count: int) -> list[str]:
 
 
 def print_diagnosis(cluster: Cluster) -> None:
-    for command in ["status", "nodes", "instances", "state", "why db", "why album", "events | tail -n 30"]:
+    for command in ["status", "state", "why db", "events | tail -n 30"]:
         print(f"$ quorate {command}", type_on(cluster.choose_desk(), f"timeout 15 quorate {command} || true"), sep="\n")
 
 

@@ -48,16 +48,17 @@ EVERY_WRITE = Promise(float("inf"), float("inf"))
 def read_promise(plan: Plan, application: str) -> Promise | None:
     """Returns None if the plan leaves the application's data alone."""
     place = PLACES[application]
-    for entry in plan["data"]:
-        path = entry["path"] and entry["path"].rpartition("/")[2]
-        if entry["owner"].partition("/")[0] != place.service or (path and place.path and path != place.path):
-            continue
-        if entry["source"] == "newest":
-            return None
-        if not (entry["earliest"] and entry["latest"]):
-            raise Failure(f"the plan does not say which moment {application} gets: {entry}")
-        return Promise(*(datetime.fromisoformat(entry[end]).timestamp() for end in ("earliest", "latest")))
-    return None
+    entries = [entry for entry in plan["data"] if entry["owner"].partition("/")[0] == place.service]
+    # An entry with a path is an exception from the one without.
+    own = [entry for entry in entries if entry["path"] and (not place.path or entry["path"].rpartition("/")[2] == place.path)]
+    entry = next(iter(own or [entry for entry in entries if not entry["path"]]), None)
+    if entry is None or entry["source"] == "newest":
+        return None
+    # A copy may be refreshed after the plan was made, so only a backup has to name its end.
+    if not entry["earliest"] or (entry["source"] == "backup" and not entry["latest"]):
+        raise Failure(f"the plan does not say which moment {application} gets: {entry}")
+    latest = datetime.fromisoformat(entry["latest"]).timestamp() if entry["latest"] else float("inf")
+    return Promise(datetime.fromisoformat(entry["earliest"]).timestamp(), latest)
 
 
 class Writer:
@@ -111,6 +112,9 @@ class Writer:
             yield f"{self.application} lacks {len(missing)} promised records, from {missing[0]} to {missing[-1]}"
         if extra := sorted(there - allowed):
             yield f"{self.application} has {len(extra)} records that the plan ruled out, from {extra[0]} to {extra[-1]}"
+        newest = max(there, default=0)
+        if gaps := [it.number for it in self.records if it.acknowledged and it.number < newest and it.number not in there]:
+            yield f"{self.application} has no single moment: it has record {newest}, but lacks {gaps[0]}"
         self.found = there
 
     def describe(self) -> str:
@@ -118,7 +122,7 @@ class Writer:
         text = f"{self.application} has {len(self.found)} records"
         if self.promise == EVERY_WRITE:
             return text
-        return f"{text} (gave up {given_up}, moment known to {self.promise.latest - self.promise.earliest:.1f} s)"
+        return f"{text} and gave up {given_up}"
 
     def resume(self) -> None:
         self.records, self.promise, self.is_paused = [], EVERY_WRITE, False
