@@ -163,7 +163,7 @@ class Trial:
         first = self.draw.choice(HOSTS)
         cluster.rent([first])
         type_on(first, "docker load -i ledger:0.tar")
-        self.accept(self.read_plan(RESTORE))
+        self.accept(self.read_plan(f"{RESTORE} --dry-run"))
         cluster.start_node(first, f"{RESTORE} --confirm quorate")
         cluster.grow(count)
         cluster.quorate(f"uncordon {name_of(first)}")
