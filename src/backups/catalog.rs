@@ -285,9 +285,9 @@ impl BackupCatalog {
         }
     }
 
-    /// How many backups this cluster never removes, because it has not made them since its last recovery.
-    pub(crate) fn count_inherited(&self) -> usize {
-        self.own.iter().filter(|entry| entry.maker != self.us).count() + self.others.len()
+    /// True if there are backups that this cluster never removes, because it has not made them since its last recovery.
+    pub(crate) fn has_inherited(&self) -> bool {
+        !self.others.is_empty() || self.own.iter().any(|entry| entry.maker != self.us)
     }
 
     pub(crate) fn newest_own(&self) -> Option<&DataBackup> {

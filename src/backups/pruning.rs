@@ -14,6 +14,7 @@ use anyhow::{Context, ensure};
 use quorate_model::data::DataSource;
 use quorate_model::data_backup::{BackupId, DataBackup, WantedBackup};
 use quorate_model::ids::{InstanceId, SlotId};
+use quorate_model::retention::{BackupCalendar, Retention};
 use quorate_state::State;
 
 use crate::BackupNode;
@@ -80,6 +81,19 @@ fn list_chosen(state: &State, own: &SlotId, repository: &str) -> Option<BTreeSet
         }
     }
     Some(chosen)
+}
+
+/// Names the ways that would make room in a full repository which has just been pruned.
+pub(crate) fn advise_on_room(catalog: &BackupCatalog, checked: &[DataBackup]) -> String {
+    let least = Retention::ByKeys { newest: 1, calendar: BackupCalendar::default() };
+    let mut ways = vec!["Enlarge it"];
+    if !catalog.list_surplus(least, checked).is_empty() {
+        ways.push("deploy a lower `keep` under `backup`, which removes older backups");
+    }
+    if catalog.has_inherited() {
+        ways.push("run `restic forget` on the backups of other clusters or from before a recovery");
+    }
+    ways.join(", or ")
 }
 
 /// The work of pruning one instance's repository.

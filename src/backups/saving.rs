@@ -31,7 +31,7 @@ use crate::database_saving::{find_own_primary, save_database};
 use crate::drafts::remove_unused_records;
 use crate::moments::{MomentSurvey, record_list};
 use crate::new_certificates::back_up_new_certificates;
-use crate::pruning::Pruning;
+use crate::pruning::{Pruning, advise_on_room};
 use crate::restic::{Restic, SavedSnapshot};
 use crate::restic_run::{ResticCaller, UnwatchedRestic};
 use crate::restore_requests::RestoreChecks;
@@ -340,20 +340,14 @@ fn settle_failure(
     if let Err(why) = &pruned {
         tracing::warn!(slot = %id.slot, "cannot remove old backups: {why:#}");
     }
-    let remedy = match (pruned, catalog.count_inherited()) {
+    let remedy = match pruned {
         _ if !is_full => return error,
-        (Ok(()), _) if has_removed => return error.context(RoomWasMade),
-        (Err(why), _) if restic.is_full(&why) => {
+        Ok(()) if has_removed => return error.context(RoomWasMade),
+        Ok(()) => advise_on_room(&catalog, &checked),
+        Err(why) if restic.is_full(&why) => {
             "restic has no room even to remove old backups, so free a few MiB there".to_owned()
         }
-        (Err(why), _) => format!("Enlarge it, because old backups cannot be removed ({why:#})"),
-        (Ok(()), 0) => {
-            "Enlarge it, or deploy a lower `keep` under `backup`, which removes older backups".to_owned()
-        }
-        (Ok(()), count) => format!(
-            "Enlarge it, deploy a lower `keep` under `backup`, or use `restic forget --prune` on the backups of other \
-             clusters or from before a recovery ({count})"
-        ),
+        Err(why) => format!("Enlarge it, because old backups cannot be removed ({why:#})"),
     };
     let service = id.slot.service.stack_name();
     error.context(format!(

@@ -78,6 +78,11 @@ fn root_a_lower_keep_makes_room_on_a_disk_without_one_free_block() {
     let note = draw_note();
     assert_eq!(node.back_up(&note).unwrap().backups.len(), 1);
     assert!(node.read_notes(repository.to_str().unwrap()).into_values().eq([note]));
+
+    disk.fill();
+    let error = format!("{:#}", node.back_up(&draw_note()).unwrap_err());
+    assert!(error.contains("Enlarge it") && !error.contains("`keep`"), "{error}");
+    assert_eq!(count_snapshots(&repository), 1);
 }
 
 #[test]
