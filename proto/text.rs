@@ -67,6 +67,7 @@ impl crate::ChooseDataRequest {
     /// The `action` that has a backup made now.
     pub const BACK_UP: &str = "back_up";
     /// The `action` that erases an unused volume of a stack.
+    pub const ACCEPT_STEPS: &str = "accept_steps";
     pub const ERASE_VOLUME: &str = "erase_volume";
 }
 

@@ -133,6 +133,7 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     // Before the confirmations, so that `apply` refuses one for data that are older than their copy.
     data::copy_numbers::compare_copies(&mut ctx);
     releases::image_traits::adopt_image_volumes(&mut ctx);
+    data::step_histories::prepare_step_histories(&mut ctx);
     moves::migration::drive_migrations(&mut ctx);
     // After the migrations, so that a folder is not confirmed in the pass that rolls its move back.
     data::records::follow_data(&mut ctx);

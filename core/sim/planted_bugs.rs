@@ -236,6 +236,8 @@ pub(super) enum BugKind {
     ForgetWriters,
     /// Only a deploy knows which members have left the file of their stack.
     ForgetWhoLeftStack,
+    /// A step counts as finished whichever data its stack gets.
+    StepsStayFinished,
     /// The hold of a member does not keep the volumes of its stack from failing over.
     HoldLeavesDataFree,
     /// A standby changes its copy in place, so that half a copy counts.

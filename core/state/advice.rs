@@ -52,6 +52,8 @@ pub enum Act {
     Restore(SlotId, WantedBackup),
     StartEmpty(SlotId),
     KeepData(SlotId),
+    /// Lets a release keep running on data that do not have its steps.
+    AcceptSteps(SlotId),
 }
 
 /// Refusals are stored with these words, so a change to them needs a feature level.
@@ -93,6 +95,7 @@ impl fmt::Display for Act {
             Self::Restore(slot, wanted) => format!("state {slot} --restore {wanted}"),
             Self::StartEmpty(slot) => format!("state {slot} --empty"),
             Self::KeepData(slot) => format!("state {slot} --keep"),
+            Self::AcceptSteps(slot) => format!("state {slot} --accept-steps"),
         };
         write!(f, "quorate {arguments}")
     }

@@ -81,6 +81,9 @@ mod slot_table;
 mod spare;
 mod stacks;
 mod standbys;
+mod step_histories;
+mod step_mismatches;
+mod step_reach;
 mod successors;
 mod supplies;
 mod table;
@@ -165,6 +168,9 @@ pub use records::rollouts::{RolloutProgress, RolloutStage};
 pub use records::runs::SlotRuns;
 pub use records::services::{Claim, EndedClaim, ServiceRecord, SlotRecord, StopOrder, VersionRecord};
 pub use records::stacks::{FormerFolder, StackRecord};
+pub use records::step_histories::{
+    BackupSteps, DatedCopy, SlotSteps, StepDoubts, StepHistory, StepMark, StepPeriod, StepRun,
+};
 pub use rehearsal::FoundBackup;
 pub use relations::BrokenRelation;
 pub use release_rollback::{ProjectRollback, RollbackKind};
@@ -174,6 +180,8 @@ use serde::{Deserialize, Serialize};
 pub use shutdowns::EXPECTED_RETURN;
 pub use slot_table::{SlotTable, slot_range};
 pub use standbys::describe_lost_writes;
+pub use step_histories::{DataSteps, StepSource};
+pub use step_mismatches::StepMismatch;
 pub use supplies::{Supply, WantedSupply};
 pub use table::RecordTable;
 
@@ -293,6 +301,8 @@ pub struct State {
     pub backup_moments: RecordTable<SlotId, BackupMoments>,
     /// The time of an operator's request for a backup, until that backup is made.
     pub backup_requests: RecordTable<SlotId, quorate_model::units::WallMs>,
+    /// Which steps have run on the data of each slot, and on their copies and backups.
+    pub step_histories: RecordTable<SlotId, SlotSteps>,
     /// The volumes of each stack, by the service that owns them.
     pub stacks: RecordTable<ServiceName, StackRecord>,
     /// Orders to erase the data of deleted services, by service.

@@ -7,7 +7,7 @@ use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Actor, Command, Proposal};
-use crate::{Rejection, State};
+use crate::{Rejection, State, StepHistory, StepSource};
 
 /// The backup that a restore would take, as a node has just found it in the repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +16,14 @@ pub struct FoundBackup {
     pub moment: DataMoment,
     /// The folders of the host that it lacks, which stay as they are.
     pub lacking_folders: Vec<String>,
+    /// The steps that have run on it, if its tags say that.
+    pub steps: Option<StepHistory>,
+}
+
+impl FoundBackup {
+    pub fn to_step_source(&self) -> StepSource {
+        StepSource::ReadBackup(self.moment, self.steps.clone())
+    }
 }
 
 impl State {

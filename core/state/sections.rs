@@ -109,6 +109,7 @@ sections! {
     58 former_data Written::IfUsed,
     57 restore_requests Written::IfUsed,
     78 restores Written::IfUsed,
+    117 step_histories Written::IfUsed,
     60 stacks Written::IfUsed,
     61 backup_requests Written::IfUsed,
     63 data_backups Written::IfUsed,

@@ -39,6 +39,7 @@ pub use data::list::items::{DataItem, DataRemains, describe_backup_gaps};
 pub use data::list::model::{ClusterRepositoryView, CoverStatus, DataCover, DataKind, DeclaredData};
 pub use data::list::outside_needs::{OutsideNeed, OutsideNeedKind, group_outside_needs};
 pub use data::stack_volumes::VolumeView;
+pub use data::steps::{StepRunView, describe_step_runs};
 pub use decision_memo::{DecisionMemo, DecisionSource};
 pub use history::past::{HistoryStep, PastView, ViewDifference, compare_views, has_news};
 pub use history::samples::{ClusterHistory, SAMPLE_INTERVAL};

@@ -7,6 +7,7 @@ use quorate_model::named::Names;
 use quorate_state::{Act, advise};
 
 use crate::data::list::items::explain_missing_backups;
+use crate::data::steps::{MismatchSubject, explain_mismatches};
 use crate::model::cluster::{
     ClusterView, Countdown, Explanation, InstanceState, InstanceView, NextStepView, NoteView,
     OperationKindView, OperationView,
@@ -114,9 +115,13 @@ fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explan
     {
         crate::releases::projects::add_to_explanation(release, Arc::make_mut(&mut shared));
     }
+    let mut level = service.verdict.level;
     if service.spec.stack.is_some() {
-        return Some(Arc::new(crate::services::stacks::explain_stack(view, service, &shared)));
+        shared = Arc::new(crate::services::stacks::explain_stack(view, service, &shared));
+        level = view.find_telling_service(service).verdict.level;
     }
+    let subject = MismatchSubject { project: service.group.as_ref(), service: Some(service), level };
+    explain_mismatches(view, &subject, Arc::make_mut(&mut shared));
     Some(shared)
 }
 

@@ -19,8 +19,10 @@ const START_EMPTY: &str = ChooseDataRequest::START_EMPTY;
 const KEEP_CURRENT: &str = ChooseDataRequest::KEEP_CURRENT;
 const BACK_UP: &str = ChooseDataRequest::BACK_UP;
 const ERASE_VOLUME: &str = ChooseDataRequest::ERASE_VOLUME;
+const ACCEPT_STEPS: &str = ChooseDataRequest::ACCEPT_STEPS;
 /// The values of a request's `action`.
-pub(super) const ACTIONS: [&str; 6] = [USE_COPY, START_EMPTY, KEEP_CURRENT, RESTORE, BACK_UP, ERASE_VOLUME];
+pub(super) const ACTIONS: [&str; 7] =
+    [USE_COPY, START_EMPTY, KEEP_CURRENT, RESTORE, BACK_UP, ERASE_VOLUME, ACCEPT_STEPS];
 
 pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result<Command, ApiError> {
     let ChooseDataRequest {
@@ -36,7 +38,7 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
         erase_first,
         options: _,
     } = request;
-    let is_for_all = [RESTORE, BACK_UP, KEEP_CURRENT].contains(&action.as_str());
+    let is_for_all = [RESTORE, BACK_UP, KEEP_CURRENT, ACCEPT_STEPS].contains(&action.as_str());
     let database = slot.parse::<ServiceName>().ok().filter(|name| is_for_all && state.is_database(name));
     let found = database.map_or_else(|| find_slot_or_stack(state, slot), |name| Ok(name.first_slot()));
     let stack = found.as_ref().ok().and_then(|slot| state.find_stack_spec(&slot.service));
@@ -61,6 +63,7 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
             return usage_error("only a restore takes erase_first".to_owned(), "remove it");
         }
         BACK_UP => DataChange::RequestBackup,
+        ACCEPT_STEPS => DataChange::AcceptSteps,
         ERASE_VOLUME => match Vec::from_iter(&scope.volumes)[..] {
             [name] => DataChange::EraseVolume(name.clone()),
             _ => {
@@ -96,7 +99,7 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
         _ => {
             return usage_error(
                 format!("{action:?} is no action"),
-                "use use_copy, restore, empty, keep, back_up or erase_volume",
+                "use use_copy, restore, empty, keep, back_up, erase_volume or accept_steps",
             );
         }
     };

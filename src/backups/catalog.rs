@@ -139,6 +139,8 @@ pub(crate) struct CatalogEntry {
     end: Option<WallMs>,
     /// When its upload had ended, by the clock of a host.
     stored_at: Option<WallMs>,
+    /// Releases before 0.14 recorded none.
+    pub(crate) steps: Option<quorate_state::StepHistory>,
     /// Release 0.11 recorded none.
     origin: Option<DataOrigin>,
 }
@@ -173,6 +175,7 @@ impl CatalogEntry {
             is_edited,
             end: tag(END_TAG).or(tag(LATE_END_TAG)).and_then(|time| time.parse().ok()).map(WallMs),
             stored_at: json.summary.and_then(|summary| parse_time(&summary.backup_end)),
+            steps: tag("steps").and_then(crate::step_tags::parse_history),
             origin: tag("continues").and_then(|time| {
                 Some(DataOrigin {
                     continues: WallMs(time.parse().ok()?),
@@ -436,6 +439,11 @@ impl BackupCatalog {
             describe(newest),
             describe(rival)
         ))
+    }
+
+    /// The steps that have run on a backup, if its tags say that.
+    pub(crate) fn find_steps(&self, id: BackupId) -> Option<&quorate_state::StepHistory> {
+        self.own.iter().chain(&self.others).find(|entry| entry.backup.id == id)?.steps.as_ref()
     }
 
     pub(crate) fn has_id(&self, id: BackupId) -> bool {

@@ -94,6 +94,7 @@ fn stream_database(
         let stored = size.recv().context("the member has sent no backup").and_then(|bytes| {
             let origin = before.find_origin(&state, &round.slot);
             let mut tags = before.build_tags(round.token, FolderSize { bytes, entries: ENTRIES }, origin);
+            tags += &crate::step_tags::build_step_tag(&state, &node.state(), &round.slot);
             if is_written_first {
                 tags = format!("{tags},{}", name_end_tag(cluster_now()));
             }

@@ -40,6 +40,7 @@ mod restoring;
 mod s3_fault_tests;
 mod saving;
 mod staging;
+mod step_tags;
 mod verifying;
 mod work_folder;
 

@@ -14,6 +14,7 @@ use crate::catalog::BackupCatalog;
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
 use crate::saving::is_source;
+use crate::step_tags::record_backup_steps;
 
 /// Records a list of backups, after their moments. Returns false if the cluster has not recorded both.
 pub(crate) fn record_list(
@@ -22,6 +23,7 @@ pub(crate) fn record_list(
     (restic, catalog): (&Restic<'_>, &BackupCatalog),
     news: BackupNews,
 ) -> bool {
+    record_backup_steps(node, &id.slot, catalog);
     record_moments(node, id, restic, catalog) && node.record_news(id, &restic.repository, news)
 }
 

@@ -97,7 +97,12 @@ fn describe_chosen(
     };
     let (first, moment) =
         chosen.first().zip(chosen.iter().map(date).reduce(widen)).context("its repository has no backup")?;
-    Ok(FoundBackup { id: first.entry.backup.id, moment, lacking_folders: Vec::new() })
+    Ok(FoundBackup {
+        id: first.entry.backup.id,
+        moment,
+        lacking_folders: Vec::new(),
+        steps: first.entry.steps.clone(),
+    })
 }
 
 /// Returns the own folders that the backup has, each with its size, and the paths of those that it lacks.

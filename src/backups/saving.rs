@@ -36,6 +36,7 @@ use crate::restic::{Restic, SavedSnapshot};
 use crate::restic_run::{ResticCaller, UnwatchedRestic};
 use crate::restore_requests::RestoreChecks;
 use crate::staging::{BackupStaging, StagedBackup};
+use crate::step_tags::build_step_tag;
 use crate::verifying::{FailedCheck, start_early_check, verify_repository};
 use crate::work_folder::{
     CACHE, count_entries, name_for_restoring, name_for_saving, open_work_root, work_root,
@@ -467,12 +468,14 @@ fn save_staged(
     let root = open_work_root(node.layout())?;
     let name = name_for_saving(&id.slot);
     root.remove_all(&name)?;
-    let origin = before.find_origin(&node.state(), &id.slot);
+    let state = node.state();
+    let origin = before.find_origin(&state, &id.slot);
     let copy = root.create_folder(&name, OWNER_ONLY)?;
     let path = work_root(node.layout()).join(&name);
     let staging = BackupStaging { node, id, policy, restic, catalog: before, copy: &copy, path: &path };
     let saved = staging.stage().and_then(|StagedBackup { bytes, moment, parent }| {
         let tags = before.build_tags(id.token, FolderSize { bytes, entries: count_entries(&copy)? }, origin);
+        let tags = tags + &build_step_tag(&state, &node.state(), &id.slot);
         let tags = format!("{tags},{}", name_end_tag(moment.until));
         Ok((restic.save(parent.as_ref(), &path, &tags, moment.from, bytes)?, moment.from))
     });

@@ -181,6 +181,8 @@ pub(super) fn list_instance_backups(view: &ClusterView, data: &DataView) -> Stri
             backup.other_cluster.as_ref().map_or("this cluster".to_owned(), |id| format!("cluster {id}")),
         ]);
     }
+    let steps = data.list_backups().iter().map(|backup| quorate_view::describe_step_runs(&backup.steps));
+    table.add_column_if_used("STEPS", steps);
     format!("\n{}", table.render("no backup is known yet"))
 }
 

@@ -525,7 +525,9 @@ async fn plan_given(client: &mut ApiClient, given: GivenFiles, args: FileArgs) -
         call.deploy.changes.extend(changes);
     });
     let deletes = !leftovers.pruned.names.is_empty();
-    print_plan(client.output, &plan, (!has_changes && !deletes).then_some("nothing changes"))?;
+    // The same file still runs a step that has failed, or that the data lack.
+    let headline = if plan.actions.is_empty() { "nothing changes" } else { "the file is as it is deployed" };
+    print_plan(client.output, &plan, (!has_changes && !deletes).then_some(headline))?;
     // A plan names its digest only if the deploy itself starts or stops an instance.
     if deletes && plan.slots.is_empty() && client.output == OutputFormat::Table {
         print(&describe_binding(&plan.digest))?;

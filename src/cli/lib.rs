@@ -61,6 +61,7 @@ mod state;
 mod state_confirm;
 mod state_database;
 mod state_restore;
+mod state_steps;
 mod stop_start;
 mod switchover;
 pub mod table;

@@ -13,7 +13,8 @@ use quorate_proto::{ChooseDataRequest, ViewSelection, ViewTable};
 use quorate_state::command::DataChange;
 use quorate_state::plan_report::format_data_age;
 use quorate_view::{
-    ClusterView, DataCopyKind, DataCopyView, DataView, describe_data, describe_data_wait, list_ways_out,
+    ClusterView, DataCopyKind, DataCopyView, DataView, describe_data, describe_data_wait, describe_step_runs,
+    list_ways_out,
 };
 
 use crate::backup_notes::{list_restore_gaps, locate_replaced_folders};
@@ -26,7 +27,8 @@ use crate::state_confirm::{
     ERASURE_WARNING, confirm, describe_missing_proof, fetch_question, list_confirmed_volumes,
 };
 use crate::state_database::{describe_way_back, find_database_row};
-use crate::state_restore::{await_download, list_warnings_since};
+use crate::state_restore::{await_download, list_warnings_since, refuse_unchecked_backups};
+use crate::state_steps::{describe_mismatches, report_mismatches};
 use crate::table::TextTable;
 use crate::wait::{WaitArgs, WaitGoal};
 
@@ -34,7 +36,7 @@ use crate::wait::{WaitArgs, WaitGoal};
 const MAX_NAMED: usize = 10;
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("decision").args(["use_copy", "restore", "empty", "keep", "erase_volume"]).requires("subject")))]
+#[command(group(ArgGroup::new("decision").args(["use_copy", "restore", "empty", "keep", "erase_volume", "accept_steps"]).requires("subject")))]
 #[command(
     after_help = "Only --erase-volume and --erase-first erase data. A replaced folder is kept, and `quorate deleted` lists it.
 
@@ -74,6 +76,9 @@ pub struct StateArgs {
     /// Accept the data now in use and clear the data loss alert; also cancels a pending --use-copy, --restore or --empty
     #[arg(long)]
     keep: bool,
+    /// Let the release keep running on data that do not have its steps, and clear that alert
+    #[arg(long)]
+    accept_steps: bool,
     /// Skip the prompt of --use-copy, --restore or --empty by repeating the instance's name
     #[arg(long, value_name = "INSTANCE", requires = "decision")]
     confirm: Option<String>,
@@ -119,6 +124,7 @@ impl StateArgs {
             || self.restore.is_some()
             || self.empty
             || self.keep
+            || self.accept_steps
             || self.erase_volume.is_some()
     }
 
@@ -155,6 +161,7 @@ pub(super) async fn run_state_command(client: &mut ApiClient, args: &StateArgs) 
             print(
                 &(overview_table(view, &rows)
                     + &list_instance_backups(view, first)
+                    + &describe_mismatches(first)
                     + &describe_way_back(view, first)),
             )
         }
@@ -302,6 +309,8 @@ fn instance_text(view: &ClusterView, data: &DataView) -> String {
             path,
         ]);
     }
+    table.add_column_if_used("STEPS", data.copies.iter().map(|copy| describe_step_runs(&copy.steps)));
+    text += &describe_mismatches(data);
     let backups = crate::stacks::format_volumes(data) + &list_instance_backups(view, data);
     text += &format!("\n{}{backups}\nwhat you can do:\n", table.render("no folder yet"));
     if let Some(lost) = data.newest_copy().filter(|copy| data.waits && !copy.reachable && !copy.reverted) {
@@ -345,7 +354,7 @@ impl<'a> Decision<'a> {
     fn read(view: &'a ClusterView, args: &StateArgs) -> Result<Self, ApiError> {
         let subject = args.subject.as_deref().unwrap_or_default();
         let rows = select_rows(view, Some(subject))?;
-        let is_for_all = args.restore.is_some() || (args.keep && rows.len() > 1);
+        let is_for_all = args.restore.is_some() || args.accept_steps || (args.keep && rows.len() > 1);
         let database = rows.first().and_then(|row| find_database_row(view, row)).filter(|_| is_for_all);
         let data = match database.map_or(rows, |row| vec![row])[..] {
             [one] => one,
@@ -364,6 +373,7 @@ impl<'a> Decision<'a> {
             (None, Some(point)) => {
                 choose_restore(view, data, args, point).map(|(change, start)| (change, Some(start)))?
             }
+            (None, None) if args.accept_steps => (DataChange::AcceptSteps, None),
             (None, None) if args.empty => (DataChange::StartEmpty, Some("an empty folder".to_owned())),
             (None, None) => {
                 (args.erase_volume.clone().map_or(DataChange::KeepCurrent, DataChange::EraseVolume), None)
@@ -433,17 +443,6 @@ fn choose_restore(
         return Ok((DataChange::RestoreErasing { wanted, if_latest, scope }, start));
     }
     Ok((DataChange::RestoreStack { wanted, if_latest, scope }, start))
-}
-
-/// A backup that has not passed its check may be whole, and much closer to the wanted time than the `checked` one.
-fn refuse_unchecked_backups(data: &DataView, time: WallMs, checked: &str) -> Result<(), ApiError> {
-    let Some(backups) = data.backups.as_ref().filter(|backups| backups.may_have_unchecked_until(time)) else {
-        return Ok(());
-    };
-    Err(ApiError::failed(
-        format!("{} may have unchecked backups that are closer to that time than {checked}", data.instance),
-        format!("choose a backup by its id; `restic -r {} snapshots` lists all", backups.repository),
-    ))
 }
 
 /// The node that has the data looks for an id that is not listed, because another cluster may have made it since.
@@ -523,6 +522,7 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
     let gaps = list_restore_gaps(&view, data, &decision.change);
     let mut request = decision.to_request();
     let what = match &decision.start {
+        None if args.accept_steps => format!("the data of {instance} stay as they are, and no step runs"),
         None if args.erase_volume.is_some() => {
             let what = format!(
                 "the volume {} of {instance} will be erased",
@@ -587,5 +587,9 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
     let revision = answer.revision;
     let goal = if restores_database { WaitGoal::DatabaseRestored } else { WaitGoal::DataChosen };
     report_write(client, &what, answer, Some((&args.wait, goal(instance.clone())))).await?;
-    crate::stacks::wait_for_members(client, &args.wait, instance, revision).await
+    let outcome = crate::stacks::wait_for_members(client, &args.wait, instance, revision).await;
+    if args.wait.wait {
+        report_mismatches(client, select_subject(args)).await?;
+    }
+    outcome
 }

@@ -3,9 +3,11 @@
 use std::time::{Duration, Instant};
 
 use quorate_model::data_backup::WantedBackup;
+use quorate_model::units::WallMs;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ViewSelection, ViewTable};
 use quorate_state::event::Severity;
+use quorate_view::DataView;
 
 use crate::client::ApiClient;
 use crate::fetch::fetch_selection;
@@ -86,4 +88,15 @@ pub(super) async fn list_warnings_since(
         event.revision.0 > revision && event.level == Severity::Warning && event.subject.name() == instance
     });
     warnings.map(|event| event.text.clone()).collect()
+}
+
+/// A backup that has not passed its check may be whole, and much closer to the wanted time than the `checked` one.
+pub(super) fn refuse_unchecked_backups(data: &DataView, time: WallMs, checked: &str) -> Result<(), ApiError> {
+    let Some(backups) = data.backups.as_ref().filter(|backups| backups.may_have_unchecked_until(time)) else {
+        return Ok(());
+    };
+    Err(ApiError::failed(
+        format!("{} may have unchecked backups that are closer to that time than {checked}", data.instance),
+        format!("choose a backup by its id; `restic -r {} snapshots` lists all", backups.repository),
+    ))
 }

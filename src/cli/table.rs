@@ -19,6 +19,17 @@ impl TextTable {
         self.0.add_row(cells.to_vec());
     }
 
+    /// Adds a last column with one cell for each row, unless all are empty.
+    pub(super) fn add_column_if_used(&mut self, heading: &str, cells: impl Iterator<Item = String>) {
+        let cells = Vec::from_iter(cells);
+        if cells.iter().any(|cell| !cell.is_empty()) {
+            self.0.heading.push(heading.to_owned());
+            for (row, cell) in self.0.rows.iter_mut().zip(cells) {
+                row.push(if cell.is_empty() { "-".to_owned() } else { clean_line(&cell) });
+            }
+        }
+    }
+
     /// Adds a row if the filter is in one of its cells, or in the item that the row shows.
     pub(super) fn add_match<const N: usize>(
         &mut self,

@@ -88,12 +88,15 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
             ChooseDataRequest::RESTORE
         }
         DataChange::RequestBackup => ChooseDataRequest::BACK_UP,
+        DataChange::AcceptSteps => ChooseDataRequest::ACCEPT_STEPS,
         DataChange::EraseVolume(name) => {
             request.volumes.push(name.clone());
             ChooseDataRequest::ERASE_VOLUME
         }
         DataChange::Confirm { .. }
         | DataChange::RecordVolumes { .. }
+        | DataChange::RecordBackupSteps(_)
+        | DataChange::DateCopy(_)
         | DataChange::AnswerRestore { .. }
         | DataChange::ReportRestore { .. }
         | DataChange::DropEmptied { .. }

@@ -13,4 +13,5 @@ pub(crate) mod room;
 pub(crate) mod standby_duties;
 pub(crate) mod standby_failover;
 pub(crate) mod standby_nodes;
+pub(crate) mod step_histories;
 pub(crate) mod stuck_data;

@@ -163,6 +163,7 @@ fn build_command(act: Act, state: &State, hosts: &[SimHost]) -> Option<Command> 
         Act::Restore(slot, wanted) => Command::ChangeData(slot, DataChange::Restore(wanted)),
         Act::StartEmpty(slot) => Command::ChangeData(slot, DataChange::StartEmpty),
         Act::KeepData(slot) => Command::ChangeData(slot, DataChange::KeepCurrent),
+        Act::AcceptSteps(slot) => Command::ChangeData(slot, DataChange::AcceptSteps),
     })
 }
 
@@ -196,7 +197,7 @@ pub(super) fn find_kind(act: &Act) -> CoverageEvent {
         | Act::Migrate(..)
         | Act::MigrateService(_)
         | Act::Cancel(_) => CoverageEvent::AdviceOnOperations,
-        Act::UseCopy(..) | Act::Restore(..) | Act::StartEmpty(_) | Act::KeepData(_) => {
+        Act::UseCopy(..) | Act::Restore(..) | Act::StartEmpty(_) | Act::KeepData(_) | Act::AcceptSteps(_) => {
             CoverageEvent::AdviceOnData
         }
     }

@@ -7,8 +7,8 @@ use quorate_model::data_backup::{BackupId, BackupNews, DataBackup, WantedBackup}
 use quorate_model::effect::PrepareData;
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::units::WallMs;
-use quorate_state::BackupNeed;
 use quorate_state::command::{Actor, Command, DataChange, Proposal};
+use quorate_state::{BackupNeed, BackupSteps};
 
 use crate::CoverageEvent;
 use crate::host::SimHost;
@@ -27,6 +27,8 @@ pub(crate) struct SimRepository {
     pub(crate) backups: BTreeMap<SlotId, Writes>,
     /// The backups that this cluster has made, the oldest first.
     pub(crate) made: BTreeMap<SlotId, Vec<(DataBackup, Writes)>>,
+    /// What the tags of those backups say about steps.
+    pub(crate) steps: BTreeMap<SlotId, BackupSteps>,
     /// It cannot be read before this true time.
     pub(crate) readable_from_us: u64,
 }

@@ -86,6 +86,7 @@ pub(crate) fn corrupt_state(ctx: &SimContext, host: usize, state: &mut State) {
     crate::host::cell::forget_stop_times(ctx, state);
     crate::relations::forget_relations(ctx, state);
     crate::sites::bugs::forget_who_left(ctx, state);
+    crate::sites::bugs::forget_step_histories(ctx, state);
     if ctx.is_rule_off(SafetyRule::PatienceDoubtedAfterRecovery) && state.cluster.recovery.is_some() {
         for slot in std::mem::take(&mut state.patience).keys() {
             state

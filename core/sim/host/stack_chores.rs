@@ -4,6 +4,7 @@
 use quorate_model::data::UNMARKED;
 use quorate_model::data_backup::{BackupId, BackupNews, DataBackup};
 use quorate_model::ids::{SlotId, Token};
+use quorate_model::level::FeatureLevel;
 use quorate_state::RestoreStage;
 use quorate_state::command::DataChange;
 
@@ -46,6 +47,7 @@ impl SimNode {
                 changes.extend(self.report_volumes(&slot, home.generation));
                 changes.extend(self.make_due_backup(host, ctx, &slot, home.generation));
             }
+            changes.splice(..0, self.report_steps(ctx, &slot));
             for change in changes {
                 self.propose_data_change(host, ctx, &slot, change);
             }
@@ -59,6 +61,14 @@ impl SimNode {
         let found = kept.map(|(name, _)| (name.clone(), true)).collect();
         let is_news = self.state.build_ledger_with(&slot.service, &found)? != *ledger;
         is_news.then_some(DataChange::RecordVolumes { generation, found })
+    }
+
+    fn report_steps(&self, ctx: &SimContext, slot: &SlotId) -> Option<DataChange> {
+        let tags = ctx.repository.steps.get(slot).filter(|_| self.state.level >= FeatureLevel::V0_14)?;
+        let is_known = self.state.step_histories.get(slot).is_some_and(|record| record.backups == *tags);
+        let is_news =
+            !is_known && self.state.backup_policy(slot).is_some() && self.state.steps_on(slot).is_used();
+        is_news.then(|| DataChange::RecordBackupSteps(tags.clone()))
     }
 
     fn make_due_backup(
@@ -79,6 +89,8 @@ impl SimNode {
         let id = BackupId(made.len() as u32 + 1);
         made.push((DataBackup { id, at, bytes: 1, generation, other_cluster: None }, writes));
         let backups = made.iter().rev().map(|(backup, _)| backup.clone()).collect();
+        let history = self.state.steps_on(slot).describe_backup(&self.state);
+        ctx.repository.steps.entry(slot.clone()).or_default().push((history, vec![id]));
         let news = BackupNews::Made { backups, is_final: writer.is_none(), pruning_failure: None };
         Some(DataChange::RecordBackups { generation, repository, news })
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_formats::spec::RunDigest;
+use quorate_model::data::DataSource;
 use quorate_model::ids::{Revision, ServiceName, SlotId, Token, Version};
 use quorate_model::spec::ServiceSpec;
 use quorate_state::State;
@@ -63,7 +64,8 @@ impl FinishedWorkChecker {
         }
     }
 
-    /// A step runs again if it has failed and the next release tries it, or if a failover may have lost its writes.
+    /// A step runs again if a release tries it after it has failed or its data went back, or if a failover may have lost
+    /// its writes. No start on data that an operator chose repeats it.
     pub(super) fn allow_repeated_steps(&mut self, before: &State, after: &State) {
         for (name, slots) in &mut self.finished {
             let Some((project, service)) = after.project_of(name).zip(after.services.get(name)) else {
@@ -73,13 +75,22 @@ impl FinishedWorkChecker {
             let has_failed_over = service.spec.stack_owner().is_some_and(|owner| {
                 let stack = owner.first_slot();
                 let generation_in = |state: &State| state.data_home(&stack).map(|home| home.generation);
-                before.standbys.get(&stack).is_some_and(|standbys| standbys.takeover.is_some())
+                let has_standby =
+                    before.standbys.get(&stack).is_some_and(|standbys| standbys.takeover.is_some());
+                let pending = before.data.get(&stack).and_then(|data| data.pending.as_ref());
+                (has_standby || pending.is_some_and(|it| matches!(it.source, DataSource::Local { .. })))
+                    && pending.is_some_and(|pending| pending.chosen_by.is_none())
                     && generation_in(before) != generation_in(after)
             });
+            let is_deployed_again = after.find_member_change(name).is_some()
+                && before.step_histories.values().any(|record| record.doubts.inherited.contains(name));
             slots.retain(|slot, _| {
                 let is_retried = newest_in(before) != newest_in(after)
                     && before.finished_run(slot).is_some_and(|run| !run.is_finished_well());
-                let may_repeat = is_retried || has_failed_over || slot.ordinal >= service.spec.replicas;
+                let may_repeat = is_retried
+                    || has_failed_over
+                    || is_deployed_again
+                    || slot.ordinal >= service.spec.replicas;
                 !may_repeat || after.finished_run(slot).is_some()
             });
         }

@@ -63,6 +63,7 @@ mod view_health;
 mod view_problems;
 mod view_quorum;
 mod view_second_copies;
+mod view_steps;
 mod view_stops;
 mod views;
 mod volume_writers;
@@ -231,6 +232,7 @@ impl InvariantCheckers {
         self.minimum.observe_event(event, hosts, ctx.now_us);
         self.fence_attempts.observe_event(event, ctx.now_us);
         self.views.past.observe_event(event, ctx.now_us);
+        self.views.steps.observe_event(event, hosts);
         Ok(())
     }
 

@@ -10,6 +10,7 @@
 use super::look::Look;
 use super::recent_past::RecentPast;
 use super::view_countdowns::CountdownChecker;
+use super::view_steps::StepTruth;
 use super::{
     InvariantBreach, InvariantCheckers, view_catalogue, view_data, view_health, view_problems, view_quorum,
     view_second_copies, view_stops,
@@ -30,6 +31,7 @@ const LOOKS_PER_DECISIONS: u64 = 11;
 #[derive(Clone, Default)]
 pub(super) struct ViewJudge {
     pub(super) past: RecentPast,
+    pub(super) steps: StepTruth,
     countdowns: CountdownChecker,
     rounds: u64,
     last_viewer: usize,
@@ -118,6 +120,7 @@ impl InvariantCheckers {
             ("a_view_agrees_on_whether_there_is_a_problem", view_problems::check_agreement(&view)),
             ("a_view_warns_of_a_second_copy", view_second_copies::check_second_copies(&view)),
             ("a_view_says_where_the_newest_data_are", view_data::check_data(&look)),
+            ("a_view_warns_of_data_from_before_a_step", self.views.steps.check_steps(&look)),
             ("a_view_foretells_only_what_happens", self.views.countdowns.check_countdowns(&look)),
             ("a_view_of_the_catalogue_is_true_or_stale", view_catalogue::check_catalogue(&look)),
         ];

@@ -1,9 +1,9 @@
-//! The planted bugs that take the rules about members and holds away from the planner and from `apply`.
+//! The planted bugs that take the rules about members, steps and holds away from the planner and from `apply`.
 
 use std::borrow::Cow;
 
 use quorate_model::ids::ServiceName;
-use quorate_state::{Hold, State};
+use quorate_state::{Hold, RecordTable, State};
 
 use crate::host::context::SimContext;
 use crate::planted_bugs::BugKind;
@@ -18,6 +18,13 @@ pub(crate) fn forget_who_left(ctx: &SimContext, state: &mut State) {
         let members = before.list_stack_members(owner).into_iter();
         let names = members.map(|member| member.spec.name.name_within(owner).to_owned());
         state.stacks.update(owner, |stack| stack.ledger.services.extend(names));
+    }
+}
+
+/// Comes after each entry.
+pub(crate) fn forget_step_histories(ctx: &SimContext, state: &mut State) {
+    if ctx.has_bug(BugKind::StepsStayFinished) {
+        state.step_histories = RecordTable::new();
     }
 }
 

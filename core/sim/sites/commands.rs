@@ -129,7 +129,7 @@ impl OperatorCommand {
         Some(match change {
             DataChange::UseCopy { .. } => Self::UseCopy,
             DataChange::StartEmpty => Self::StartEmpty,
-            DataChange::KeepCurrent => Self::KeepData,
+            DataChange::KeepCurrent | DataChange::AcceptSteps => Self::KeepData,
             DataChange::Restore(_)
             | DataChange::RequestRestore { .. }
             | DataChange::RestoreStack { .. }
@@ -147,6 +147,8 @@ impl OperatorCommand {
             | DataChange::RenewCopy { .. }
             | DataChange::CompareCopies(_)
             | DataChange::RecordBackups { .. }
+            | DataChange::RecordBackupSteps(_)
+            | DataChange::DateCopy(_)
             | DataChange::AdoptImageVolumes(_)
             | DataChange::AnswerRestore { .. }
             | DataChange::ReportRestore { .. }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use quorate_model::ids::{GroupName, Revision};
 use quorate_model::spec::{OnFailure, ServiceRole};
 use quorate_model::units::WallMs;
-use quorate_state::command::{Actor, Command, Proposal};
+use quorate_state::command::{Actor, Command, DataChange, Proposal};
 use quorate_state::{ReleaseFate, State};
+use quorate_view::way_back::plan_data_choice;
 
 use super::compose::{ComposeProject, STEP};
 use super::loose_services::LooseServices;
@@ -22,6 +23,7 @@ use crate::invariants::release_steps::StepChecker;
 use crate::invariants::stack_members::StackFiles;
 use crate::invariants::{release_outcomes, release_pairs, release_steps, release_trials};
 use crate::operator::newest_state;
+use crate::planted_bugs::BugKind;
 use crate::random::SimRandom;
 use crate::report::SeedsReport;
 use crate::script::{ClusterShape, Script};
@@ -41,7 +43,11 @@ impl Shop {
     }
 
     fn with(edit: impl FnOnce(&mut ComposeProject)) -> Self {
-        let mut world = build_world(Script::new(ClusterShape::default(), &[]), PlantedBugs::default());
+        Self::with_bugs(PlantedBugs::default(), edit)
+    }
+
+    fn with_bugs(bugs: PlantedBugs, edit: impl FnOnce(&mut ComposeProject)) -> Self {
+        let mut world = build_world(Script::new(ClusterShape::default(), &[]), bugs);
         world.ctx.has_releases = true;
         let step = ServiceBehaviour { work_ms: 400, ..ServiceBehaviour::default() };
         world.ctx.behaviours.extend(["shop-migrate", "shop-seed"].map(|it| (name(it), step)));
@@ -206,6 +212,40 @@ fn a_version_that_stops_first_goes_back_unless_it_has_written_and_a_false_verdic
             shop.state().claims_of(&name("shop-app")).any(|(_, claim)| claim.stop.is_none())
         });
     }
+}
+
+/// Starts the stack of a finished release with an empty folder.
+fn start_empty(bugs: PlantedBugs) -> Shop {
+    let mut shop = Shop::with_bugs(bugs, |_| {});
+    let empty = Command::ChangeData(name("shop.stack").first_slot(), DataChange::StartEmpty);
+    shop.world.operator.add_request(&mut shop.world.ctx, empty, None);
+    shop
+}
+
+#[test]
+fn data_from_before_a_step_are_a_mismatch_until_the_same_file_has_run_it() {
+    let mut shop = start_empty(PlantedBugs::default());
+    let before = shop.state().clone();
+    let empty = Command::ChangeData(name("shop.stack").first_slot(), DataChange::StartEmpty);
+    let plan =
+        plan_data_choice((&before, &apply(&before, empty.clone())), &empty, None, None, WallMs(0)).unwrap();
+    let emptied = shop.run_until(|shop| !shop.state().list_step_mismatches().is_empty());
+    assert_eq!(emptied.list_step_mismatches(), plan.step_mismatches);
+    let until_us = shop.world.ctx.now_us + 8_000_000;
+    assert_eq!(shop.run_until(|shop| shop.world.ctx.now_us > until_us).list_step_mismatches().len(), 1);
+    shop.deploy(DeployFlags::default());
+    shop.run_until(|shop| shop.find_process("shop-migrate").is_some());
+    assert_eq!(shop.await_fate(ReleaseFate::Done).list_step_mismatches(), []);
+}
+
+#[test]
+fn a_healthy_verdict_on_data_from_before_a_step_is_found() {
+    let invariant = "a_view_warns_of_data_from_before_a_step";
+    let mut shop = start_empty(PlantedBugs::with_bug(BugKind::StepsStayFinished).judged_only_by(invariant));
+    while shop.world.is_running() {
+        shop.world.run_next_event();
+    }
+    assert_eq!(shop.world.violation().map(|found| found.invariant.as_str()), Some(invariant));
 }
 
 #[test]

@@ -145,6 +145,9 @@ impl EntryApplier<'_> {
             DataChange::RestoreStack { wanted, if_latest, scope } => {
                 self.restore_stack(slot, *wanted, *if_latest, scope)
             }
+            DataChange::RecordBackupSteps(backups) => self.record_backup_steps(slot, backups),
+            DataChange::DateCopy(copy) => self.date_copy(slot, copy),
+            DataChange::AcceptSteps => self.accept_steps(slot),
             DataChange::RequestBackup => self.request_backup(slot),
             DataChange::EraseVolume(name) => self.erase_volume(slot, name),
             DataChange::RecordVolumes { generation, found } => self.record_volumes(slot, *generation, found),
@@ -182,7 +185,7 @@ impl EntryApplier<'_> {
                 self.emit_data_note(slot, Severity::Notice, format!("the restore of {slot} is withdrawn"));
                 Ok(Reply::Accepted)
             }
-            DataChange::KeepCurrent => self.keep_current_data(slot),
+            DataChange::KeepCurrent => self.keep_data_with_steps(slot),
             DataChange::Confirm { generation, base } => self.confirm_data(slot, *generation, *base),
             DataChange::Discover { node, generation } => self.discover_data(slot, node, *generation),
             DataChange::Displace { node, generation } => self.displace_data(slot, node, *generation),
@@ -347,6 +350,7 @@ impl EntryApplier<'_> {
         };
         self.end_count(slot, self.state.data_home(slot).is_some_and(|home| !holds(home)));
         self.restart_copy_count(slot, &pending.node, takes_standby_copy);
+        self.follow_steps(slot, &pending, base);
         let takeover = self.settle_takeover(slot, &pending);
         self.resume_backups(slot, generation);
         self.state.lost_data.remove(slot);
@@ -516,6 +520,7 @@ impl EntryApplier<'_> {
             self.end_count(&slot, true);
             self.state.data.remove(&slot);
             self.state.lost_data.remove(&slot);
+            self.state.step_histories.remove(&slot);
             self.state.standbys.remove(&slot);
             self.state.copy_trust.remove(&slot);
             self.state.data_backups.remove(&slot);

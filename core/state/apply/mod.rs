@@ -96,6 +96,9 @@ mod stack_conversion;
 mod stack_members;
 mod stacks;
 mod standbys;
+mod step_histories;
+#[cfg(test)]
+mod step_history_tests;
 #[cfg(test)]
 mod successor_tests;
 #[cfg(test)]

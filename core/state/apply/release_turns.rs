@@ -5,19 +5,15 @@ use std::collections::BTreeSet;
 use quorate_formats::spec::RunDigest;
 use quorate_model::ids::{GroupName, ServiceName, SlotId, Version};
 use quorate_model::level::FeatureLevel;
-use quorate_model::spec::{ServiceRole, ServiceSpec};
-use quorate_model::units::Millis;
+use quorate_model::spec::ServiceSpec;
 
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::ReleaseStep;
 use crate::event::Severity;
 use crate::{
-    ChangedMember, NodeStanding, Rejection, Release, ReleaseFailure, ReleaseFate, ReleaseTurn, Reply,
-    ServiceRecord, SlotRuns, StandbyTakeover, WriterStage,
+    ChangedMember, Rejection, Release, ReleaseFailure, ReleaseFate, ReleaseTurn, Reply, ServiceRecord,
+    WriterStage,
 };
-
-/// Covers the time until a dead node is declared lost, and clocks that differ.
-const LOSS_MARGIN: Millis = Millis(60_000);
 
 impl EntryApplier<'_> {
     pub(super) fn advance_release(
@@ -76,6 +72,7 @@ impl EntryApplier<'_> {
                 self.change_member(name, |change| change.turn = ReleaseTurn::Begun);
                 if self.state.level >= FeatureLevel::V0_14 {
                     self.forget_failed_runs(name);
+                    self.reopen_lacking_step(name);
                 }
             }
             return self.displace_members(project);
@@ -169,38 +166,6 @@ impl EntryApplier<'_> {
         while let Some(name) = names.iter().find(|name| self.check_not_required(name).is_ok()).cloned() {
             names.remove(&name);
             let _it_may_be_gone_already = self.delete_service(&name);
-        }
-    }
-
-    /// A standby copy may be older than the last migration, whose release would then run on the earlier schema. So a
-    /// step runs again if the lost writes may include its own. Must be called before the slot's home changes.
-    pub(super) fn repeat_lost_steps(&mut self, slot: &SlotId, takeover: &StandbyTakeover) {
-        let state = &*self.state;
-        let home = state.data_home(slot).and_then(|home| state.nodes.get(&home.node));
-        let Some(project) = state.project_of(&slot.service).cloned() else { return };
-        // After a rollback, the step is older than the schema, and would refuse it.
-        let is_rolled_back = state.current_release(&project).is_some_and(|(_, it)| it.restores.is_some());
-        if is_rolled_back || takeover.loss == Some(Millis(0)) {
-            return;
-        }
-        let lost_at = match home.map(|record| &record.standing) {
-            Some(NodeStanding::Lost { at, .. }) => *at,
-            Some(NodeStanding::Alive) | None => self.at,
-        };
-        let members = state.list_stack_members(&slot.service).into_iter();
-        let steps = members.filter(|it| state.project_role_of(it) == ServiceRole::Step);
-        let is_lost = |run: &SlotRuns| {
-            run.is_finished_well() && takeover.loss.is_none_or(|loss| run.at + loss + LOSS_MARGIN >= lost_at)
-        };
-        let slots = steps.flat_map(|step| state.replica_slots(step));
-        let lost = Vec::from_iter(slots.filter(|step| state.finished_run(step).is_some_and(is_lost)));
-        // A release that has failed runs no further step.
-        let has_failed = state.releases_of(&project).next().is_some_and(|(_, it)| it.failure.is_some());
-        for step in lost {
-            if !has_failed || self.state.find_member_change(&step.service).is_none() {
-                self.change_member(&step.service, |change| change.turn = ReleaseTurn::Begun);
-                self.forget_runs([step]);
-            }
         }
     }
 

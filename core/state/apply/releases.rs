@@ -95,7 +95,10 @@ impl EntryApplier<'_> {
         candidate.pruned = order.pruned.iter().filter(|name| !members.contains_key(*name)).cloned().collect();
         for member in members.values_mut() {
             let earlier = candidate.earlier.get(&member.spec.name);
-            if let Some(same) = earlier.filter(|it| it.spec.has_same_instance_spec(&member.spec)) {
+            let runs_again = restores.is_none() && before.is_step_lacking(&member.spec);
+            if let Some(same) =
+                earlier.filter(|it| it.spec.has_same_instance_spec(&member.spec) && !runs_again)
+            {
                 member.completed.extend(same.completed.clone());
             }
         }
@@ -380,7 +383,7 @@ fn takes_data_over(candidate: &CandidateRelease, new: &ServiceSpec, absent: &Ser
         && had_both.is_none_or(|(one, other)| one.find_shared_data(other).is_none())
 }
 
-/// True if the file leaves a step as it is deployed, although that has failed or was aborted.
+/// True if the file leaves a step as it is deployed, although that has failed, was aborted, or has not run on the data.
 fn is_step_left_undone(state: &State, member: &ReleaseMember) -> bool {
     let stored =
         state.services.get(&member.spec.name).filter(|it| it.spec.has_same_instance_spec(&member.spec));
@@ -391,7 +394,9 @@ fn is_step_left_undone(state: &State, member: &ReleaseMember) -> bool {
             let is_due = |slot: &SlotId| {
                 service.spec.role() == ServiceRole::Step && state.current_runs(slot).is_none()
             };
-            if service.stopped {
+            if state.is_step_lacking(&member.spec) && is_done(&member.spec.name.first_slot()) {
+                true
+            } else if service.stopped {
                 service.spec.replicas > 0 && !is_done(&member.spec.name.first_slot())
             } else {
                 state.replica_slots(service).any(|slot| !is_done(&slot) && !is_due(&slot))

@@ -65,6 +65,9 @@ impl EntryApplier<'_> {
             failing_nodes,
         };
         self.state.runs.insert(slot.clone(), record);
+        if *verdict == RunVerdict::Finished && end.is_success() {
+            self.mark_data_of_step(&slot.service, *token);
+        }
         let was_recorded = old.is_some_and(|old| (old.token, old.run) == (*token, *run));
         if !was_recorded {
             let since = alike_since;

@@ -42,7 +42,6 @@ impl EntryApplier<'_> {
         let newest = self.state.data_home(slot)?.generation;
         let takeover = self.state.standbys.get(slot)?.takeover.clone().filter(|it| it.replaces == newest)?;
         if takeover.is_prepared_by(pending) {
-            self.repeat_lost_steps(slot, &takeover);
             return Some(takeover);
         }
         self.update_standbys(slot, |standbys| standbys.takeover = None);

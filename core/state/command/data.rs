@@ -77,6 +77,12 @@ pub enum DataChange {
     LeaveGoneHost(GoneHostStep),
     /// This backup lacks these own folders, so its restore leaves them as they are.
     LeaveFolders { backup: BackupId, paths: Vec<String> },
+    /// The tags of the slot's backups say that these steps have run on them.
+    RecordBackupSteps(crate::BackupSteps),
+    /// The standby copy that an operator has chosen is from this moment.
+    DateCopy(crate::DatedCopy),
+    /// The releases keep running on the slot's data, although those do not have their steps.
+    AcceptSteps,
     /// This standby cannot save its last copy of emptied volumes, or of the whole folder if none is named.
     DropEmptied { node: NodeId, volumes: std::collections::BTreeSet<String>, why: String },
     /// The numbers of the slot's standby copies have been compared with those of their source.
@@ -104,6 +110,7 @@ pub struct ExistingData {
 impl DataChange {
     pub(super) fn required_level(&self) -> FeatureLevel {
         match self {
+            Self::RecordBackupSteps(_) | Self::DateCopy(_) | Self::AcceptSteps => FeatureLevel::V0_14,
             Self::AssignStandbys(_) | Self::TakeStandby(_) => FeatureLevel::V0_8,
             Self::RecordBackups { news: BackupNews::Moments(_), .. } => FeatureLevel::V0_14,
             Self::Restore(_) | Self::RecordBackups { .. } => FeatureLevel::V0_11,
@@ -155,11 +162,14 @@ impl DataChange {
                 let erase = if matches!(self, Self::RestoreErasing { .. }) { " --erase-first" } else { "" };
                 Some(format!("state {slot} --restore {backup}{volumes}{leave}{erase}"))
             }
+            Self::AcceptSteps => Some(format!("state {slot} --accept-steps")),
             Self::RequestBackup => Some(format!("backups {slot} --now")),
             Self::EraseVolume(name) => Some(format!("state {slot} --erase-volume {name}")),
             Self::RecordVolumes { .. }
             | Self::Confirm { .. }
             | Self::RecordBackups { .. }
+            | Self::RecordBackupSteps(_)
+            | Self::DateCopy(_)
             | Self::ReportRestore { .. }
             | Self::DropEmptied { .. }
             | Self::KeepEmptied { .. }

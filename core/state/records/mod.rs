@@ -26,3 +26,4 @@ pub(crate) mod rollouts;
 pub(crate) mod runs;
 pub(crate) mod services;
 pub(crate) mod stacks;
+pub(crate) mod step_histories;

@@ -262,6 +262,7 @@ pub fn leave_writes(view: &mut ClusterView) {
     let data = DataView {
         instance: slot(view, LEDGER),
         service: service(view, LEDGER),
+        step_mismatches: Vec::new(),
         node: Some(node(view, 3)),
         max_loss: "5m".to_owned(),
         waits: false,

@@ -153,6 +153,19 @@ fn word_problem(narrator: &Narrator<'_>, problem: &Problem) -> StatusLines {
             ],
             word_remedy(problem).or(read_alert()),
         ),
+        (ProblemKind::StepMismatch, _) => narrator.lines(
+            "DEGRADED",
+            forms![
+                "{sentence}.",
+                "Some data do not have the steps of the release that runs on them.",
+                "Data and release do not fit."
+            ],
+            forms![
+                "The services may fail on that schema. No step runs again by itself.",
+                "The services may fail on that schema."
+            ],
+            word_remedy(problem).or(read_alert()),
+        ),
         (ProblemKind::UnprotectedData, _) => narrator.lines(
             "DEGRADED",
             forms!["{sentence}.", "Backups or standby copies leave some data out."],

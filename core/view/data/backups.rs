@@ -83,6 +83,9 @@ pub struct DataBackupView {
     pub bytes: u64,
     /// The id of the cluster that made it; absent if this one did.
     pub other_cluster: Option<String>,
+    /// The steps that may change these data, and which release last ran each before this backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<crate::data::steps::StepRunView>,
 }
 
 impl DataBackupView {
@@ -93,6 +96,7 @@ impl DataBackupView {
             until: Some(moment.until),
             bytes: backup.bytes,
             other_cluster: backup.other_cluster.clone(),
+            steps: Vec::new(),
         }
     }
 
@@ -318,6 +322,7 @@ mod tests {
                 until: None,
                 bytes,
                 other_cluster: cluster.map(str::to_owned),
+                steps: Vec::new(),
             }));
             Vec::from_iter(select_advised_backups(&backups).into_iter().map(|backup| backup.id.0))
         };

@@ -8,3 +8,4 @@ pub(crate) mod list;
 pub(crate) mod rows;
 pub(crate) mod stack_volumes;
 pub(crate) mod standbys;
+pub(crate) mod steps;

@@ -19,6 +19,7 @@ use crate::data::backups::{build_backups, describe_restore_progress, has_host_fo
 use crate::data::copy_limits::{build_copy_limits, list_outdated_limits};
 use crate::data::stack_volumes::list_volumes;
 use crate::data::standbys::{explain_missing_standbys, find_progress, list_standby_copies, list_standbys};
+use crate::data::steps::{StepRowTracker, add_steps};
 use crate::model::data::{DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView};
 
 /// Caches the data rows, and finds those that a change invalidates.
@@ -27,6 +28,7 @@ pub(crate) struct DataRowTracker {
     rows: BTreeMap<SlotId, Arc<DataView>>,
     /// The nodes that report a folder of each slot.
     holders: BTreeMap<SlotId, BTreeSet<NodeId>>,
+    steps: StepRowTracker,
     seen_reports: BTreeMap<NodeId, Arc<NodeData>>,
     /// As of the previous view: `state.max_loss`, whether State records data locations, and whether a node is alone.
     seen_rules: Option<(MaxLoss, bool, bool)>,
@@ -79,6 +81,7 @@ impl DataRowTracker {
             nodes.extend((old.is_some() != new.is_some()).then_some(node));
             self.compare_folders(node, old.unwrap_or_default(), new.unwrap_or_default(), &mut changes.slots);
         }
+        self.steps.add_outdated(state, &mut changes.slots);
         changes.slots.extend(list_outdated_limits(&before, reports, &nodes));
         changes.slots.extend(state.standbys.changed_keys(&self.seen_standbys).cloned());
         self.seen_standbys = state.standbys.clone();
@@ -218,9 +221,10 @@ impl DataRowTracker {
             backup_at: replaced.filter(|(generation, _)| *generation == it.home.generation).map(|(_, at)| at),
         });
         let is_revert_explained = wait_reason.is_some() && state.copy_count(slot).is_reverted;
-        Some(DataView {
+        let row = DataView {
             instance: slot.to_string(),
             service: slot.service.clone(),
+            step_mismatches: Vec::new(),
             node: node.cloned(),
             max_loss: limit
                 .map_or_else(|| state.max_loss_of(&slot.service).to_string(), |limit| limit.to_string()),
@@ -240,7 +244,8 @@ impl DataRowTracker {
             }),
             freeze_ms: find_freeze(ctx, slot),
             volumes: list_volumes(state, &slot.service),
-        })
+        };
+        Some(add_steps(state, slot, row))
     }
 
     fn list_copies(
@@ -312,6 +317,7 @@ fn copy_view(
         .and_then(|folder| ctx.state.find_remaining_volumes(&folder.slot, node, generation));
     DataCopyView {
         node: node.clone(),
+        steps: Vec::new(),
         generation: generation.to_string(),
         kind,
         bytes: folder.and_then(|folder| folder.bytes),

@@ -132,6 +132,7 @@ pub(crate) fn list_standby_copies(ctx: &ViewContext<'_>, slot: &SlotId) -> Vec<D
         let copy = find_report(ctx, node, slot)?.copy.as_ref()?;
         Some(DataCopyView {
             node: node.clone(),
+            steps: Vec::new(),
             generation: copy.generation.to_string(),
             kind: DataCopyKind::Standby,
             bytes: Some(copy.bytes),

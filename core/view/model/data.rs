@@ -19,6 +19,9 @@ pub struct DataView {
     pub instance: String,
     /// The service or job.
     pub service: ServiceName,
+    /// The projects whose release does not fit the steps that have run on these data. Each is an alert.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub step_mismatches: Vec<quorate_state::StepMismatch>,
     /// The node with the newest data; absent before the first start.
     pub node: Option<NodeId>,
     /// What the instance may lose without an operator's decision: `0s`, a length of time, or `all`.
@@ -128,6 +131,9 @@ pub struct DisplacedView {
 pub struct DataCopyView {
     /// The node.
     pub node: NodeId,
+    /// The steps that may change these data, and which release last ran each on this copy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<crate::data::steps::StepRunView>,
     /// Identifies the copy on its node; `0.0` for a folder without a mark.
     pub generation: String,
     /// Whether the copy is the newest, left behind, or older.

@@ -6,6 +6,7 @@ use quorate_model::ids::{GroupName, ServiceName};
 use quorate_model::named::Names;
 
 use crate::data::list::items::explain_missing_backups;
+use crate::data::steps::{MismatchSubject, explain_mismatches};
 use crate::model::cluster::{ClusterView, Explanation, ReplicaCounts, ServiceView};
 
 impl ClusterView {
@@ -102,6 +103,8 @@ pub(crate) fn explain_project(view: &ClusterView, project: &GroupName) -> Option
     if let Some(release) = view.find_project_release(project) {
         crate::releases::projects::add_to_explanation(release, &mut why);
     }
+    let level = telling.map_or(crate::Severity::Ok, |service| service.verdict.level);
+    explain_mismatches(view, &MismatchSubject { project: Some(project), service: None, level }, &mut why);
     Some(why)
 }
 

@@ -84,6 +84,8 @@ words! {
         SecondCopy = "second_copy",
         // Of a service or a stack whose backups or standby copies leave some of its data out.
         UnprotectedData = "unprotected_data",
+        // Of data that do not have the steps of the release that runs on them.
+        StepMismatch = "step_mismatch",
         // Of an HTTPS front, and of a service whose section `route` a front does not carry out.
         Front = "front", Route = "route",
         // A problem of another kind has come and gone several times.

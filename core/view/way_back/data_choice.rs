@@ -8,7 +8,7 @@ use quorate_model::mounts::Storage;
 use quorate_model::own_folders::lies_in;
 use quorate_model::units::WallMs;
 use quorate_state::command::{Command, DataChange};
-use quorate_state::{FoundBackup, State, slot_range};
+use quorate_state::{FoundBackup, State, StepMismatch, StepSource, slot_range};
 
 use super::{DataDoubt, LeftBehindData, PlannedData, PlannedRun, PlannedSource, WayBackKind, WayBackPlan};
 use crate::model::data::{DataCopyKind, DataCopyView, DataView};
@@ -66,7 +66,31 @@ pub fn plan_data_choice(
         | DataChange::RestoreErasing { .. } => plan_restore(after, &before.find_backup_slot(slot), found)?,
         _ => return None,
     };
-    Some(build_plan(before, replacement))
+    let step_mismatches = forecast_steps((before, after), (slot, change), &replacement.data, found);
+    Some(WayBackPlan { step_mismatches, ..build_plan(before, replacement) })
+}
+
+fn forecast_steps(
+    (before, after): (&State, &State),
+    (slot, change): (&SlotId, &DataChange),
+    data: &PlannedData,
+    found: Option<&FoundBackup>,
+) -> Vec<StepMismatch> {
+    let source = match (change, found) {
+        (DataChange::StartEmpty, _) => StepSource::Empty,
+        (DataChange::UseCopy { node, generation }, _) => {
+            let taken_at = data.earliest.filter(|_| data.source == PlannedSource::StandbyCopy);
+            StepSource::Copy { node: node.clone(), generation: *generation, taken_at }
+        }
+        (_, Some(found)) => found.to_step_source(),
+        (_, None) => StepSource::Backup(data.backup.map_or(WantedBackup::Latest, WantedBackup::Id)),
+    };
+    let scope = after.find_restore_scope(slot).cloned().unwrap_or_default();
+    // Only the node knows which backup is the newest up to a time.
+    if after.follows_other_members(slot, &source) || (scope.until.is_some() && data.doubt.is_some()) {
+        return Vec::new();
+    }
+    before.forecast_step_mismatches(slot, &source, &scope.volumes)
 }
 
 fn date_copy(slot: &SlotId, row: &DataView, copy: &DataCopyView, now: WallMs) -> PlannedData {
@@ -89,8 +113,12 @@ fn plan_restore(after: &State, slot: &SlotId, found: Option<&FoundBackup>) -> Op
     let scope = after.find_restore_scope(slot).cloned().unwrap_or_default();
     let mut known = after.list_dated_backups(slot).into_iter();
     let listed = known.find(|(backup, _)| wanted == WantedBackup::Id(backup.id));
-    let listed =
-        listed.map(|(backup, moment)| FoundBackup { id: backup.id, moment, lacking_folders: Vec::new() });
+    let listed = listed.map(|(backup, moment)| FoundBackup {
+        id: backup.id,
+        moment,
+        lacking_folders: Vec::new(),
+        steps: None,
+    });
     let data = match (found.or(listed.as_ref()), wanted) {
         (Some(backup), _) => PlannedData::of_backup(slot, backup),
         (None, WantedBackup::Id(id)) => {

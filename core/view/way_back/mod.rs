@@ -11,7 +11,7 @@ mod wording;
 use quorate_model::data_backup::BackupId;
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Version};
 use quorate_model::units::WallMs;
-use quorate_state::{FoundBackup, State};
+use quorate_state::{FoundBackup, State, StepMismatch};
 pub use recovery::{KnownCluster, plan_rebuild};
 pub use rollback::plan_rollback;
 use serde::{Serialize, Serializer};
@@ -26,6 +26,8 @@ pub struct WayBackPlan {
     /// An entry with a path is an exception from the entry of the same owner without one.
     pub data: Vec<PlannedData>,
     pub left_behind: Vec<LeftBehindData>,
+    /// The data that will not have the steps of the release that runs on them.
+    pub step_mismatches: Vec<StepMismatch>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -127,7 +129,7 @@ fn write_time<S: Serializer>(time: &Option<WallMs>, serializer: S) -> Result<S::
 
 impl WayBackPlan {
     fn new(kind: WayBackKind, runs: Vec<PlannedRun>) -> Self {
-        Self { kind, runs, data: Vec::new(), left_behind: Vec::new() }
+        Self { kind, runs, data: Vec::new(), left_behind: Vec::new(), step_mismatches: Vec::new() }
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::ids::{GroupName, NodeId, SlotId};
 use quorate_model::own_folders::lies_in;
 use quorate_model::spec::{MaxLoss, ServiceSpec};
-use quorate_state::{FoundBackup, State};
+use quorate_state::{FoundBackup, State, StepSource};
 
 use super::data_choice::list_outside_places;
 use super::{DataDoubt, LeftBehindData, PlannedData, PlannedRun, PlannedSource, WayBackKind, WayBackPlan};
@@ -154,6 +154,12 @@ pub fn plan_rebuild(
         };
         let node = Some(home.clone());
         plan.left_behind.push(LeftBehindData { owner: slot.clone(), path: None, node, since: data.earliest });
+        let source = match backup {
+            Some(Ok(backup)) => Some(backup.to_step_source()),
+            _ => (data.source == PlannedSource::Empty).then_some(StepSource::Empty),
+        };
+        plan.step_mismatches
+            .extend(source.iter().flat_map(|it| new.forecast_step_mismatches(slot, it, &BTreeSet::new())));
         plan.data.push(data);
         let lacking = backup.and_then(|found| found.as_ref().ok()).map_or(&[][..], |it| &it.lacking_folders);
         let mut saved = new.list_backed_up_folders(slot);

@@ -6,7 +6,7 @@ use quorate_model::ids::{GroupName, NodeId, SlotId};
 use quorate_model::mounts::{KeptMount, Storage};
 use quorate_model::spec::ServiceSpec;
 use quorate_state::command::{Command, RolloutAction};
-use quorate_state::{RollbackKind, State, slot_range};
+use quorate_state::{RollbackKind, State, StepMismatch, slot_range};
 
 use super::{LeftBehindData, PlannedData, PlannedRun, PlannedSource, WayBackKind, WayBackPlan};
 
@@ -93,6 +93,12 @@ pub fn plan_rollback(before: &State, after: &State, command: &Command) -> Option
             }
         }
     }
+    let mismatches =
+        after.list_step_mismatches().into_iter().filter(|it| Some(&it.project) == project.as_ref());
+    // The plan names the release by its earlier number.
+    let number = plan.runs.first().and_then(|run| run.release);
+    plan.step_mismatches
+        .extend(mismatches.map(|it| StepMismatch { release: number.unwrap_or(it.release), ..it }));
     plan.data.sort_by(|one, other| (&one.owner, &one.path).cmp(&(&other.owner, &other.path)));
     Some(plan)
 }

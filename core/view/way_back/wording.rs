@@ -13,7 +13,7 @@ const MAX_LISTED: usize = 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WayBackLine {
     pub text: String,
-    /// True if it concerns writes that will be missing.
+    /// True if it concerns writes or steps that will be missing.
     pub warns: bool,
 }
 
@@ -65,6 +65,10 @@ impl WayBackPlan {
             lines.push(inform(format!("the newest data stay in use for {}", join_some(&newest))));
         }
         lines.extend(self.left_behind.iter().map(|left| warn(left.describe())));
+        for mismatch in &self.step_mismatches {
+            lines.push(warn(mismatch.describe(&format!("afterwards, {}", mismatch.name_data()))));
+            lines.extend(mismatch.describe_ways().into_iter().map(inform));
+        }
         lines
     }
 

@@ -92,6 +92,7 @@ fn after_a_death() -> ClusterView {
     let data = DataView {
         instance: "orders-db/0".into(),
         service: service_name("orders-db"),
+        step_mismatches: Vec::new(),
         node: Some(node_id("n2")),
         max_loss: "0s".into(),
         waits: true,

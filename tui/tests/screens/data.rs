@@ -19,6 +19,7 @@ pub fn displaced() -> ClusterView {
     let mut view = healthy();
     let copy = |node, generation: &str, kind, mib: u64, minutes: u64| DataCopyView {
         node: node_id(node),
+        steps: Vec::new(),
         generation: generation.to_owned(),
         kind,
         bytes: Some(mib << 20),
@@ -47,6 +48,7 @@ pub fn displaced() -> ClusterView {
     let data = DataView {
         instance: "orders-db/0".to_owned(),
         service: service_name("orders-db"),
+        step_mismatches: Vec::new(),
         node: Some(node_id("n2")),
         max_loss: "all".to_owned(),
         standbys: Vec::new(),

@@ -1,0 +1,118 @@
+//! Checks that no view is healthy while a stack runs on data from before the step of its release, unless an operator has
+//! accepted that.
+//!
+//! A step changes the folder of the stack that runs beside it. So data have a step's work if their writes descend from
+//! those that this folder had when the step began.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_formats::spec::RunDigest;
+use quorate_model::ids::SlotId;
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::ExitKind;
+use quorate_model::spec::ServiceRole;
+use quorate_state::ServiceRecord;
+use quorate_state::command::{Command, DataChange};
+use quorate_view::Severity;
+
+use super::look::Look;
+use crate::ground_truth::{CheckResult, TrueEvent};
+use crate::host::SimHost;
+use crate::host::folders::Writes;
+use crate::host::process::SimProcess;
+
+#[derive(Clone, Default)]
+pub(super) struct StepTruth {
+    /// What each process of a stack found in its folder, by its serial.
+    found: BTreeMap<u64, Writes>,
+    /// The writes of the stack when each running step began, by the step's serial.
+    begun: BTreeMap<u64, Writes>,
+    /// The steps that have succeeded, the earliest first.
+    done: Vec<(SimProcess, Writes)>,
+    accepted: BTreeSet<SlotId>,
+}
+
+fn find_stack<'a>(host: &'a SimHost, slot: &SlotId) -> Option<&'a SimProcess> {
+    host.processes.iter().find(|process| process.slot == *slot)
+}
+
+impl StepTruth {
+    pub(super) fn observe_event(&mut self, event: &TrueEvent, hosts: &[SimHost]) {
+        match event {
+            TrueEvent::Spawned { process, .. } if process.spec.stack.is_some() => {
+                self.found.insert(process.serial, process.found_writes);
+            }
+            TrueEvent::Spawned { host, process } if process.spec.role() == ServiceRole::Step => {
+                let owner = process.spec.stack_owner().map(|owner| owner.first_slot());
+                let stack = owner.and_then(|owner| find_stack(&hosts[*host], &owner));
+                self.begun
+                    .extend(stack.map(|it| (process.serial, Writes::of_process(it, process.started_us))));
+            }
+            TrueEvent::Ended { process, end, .. } => {
+                let writes = self.begun.remove(&process.serial).filter(|_| *end == Some(ExitKind::Completed));
+                self.done.extend(writes.map(|writes| (process.clone(), writes)));
+            }
+            TrueEvent::Committed { entry, .. } => {
+                for proposal in entry.proposals() {
+                    if let Command::ChangeData(slot, DataChange::AcceptSteps) = &proposal.command {
+                        self.accepted.insert(slot.clone());
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// True if the folder of this running stack has those writes.
+    fn has_writes(&self, stack: &SimProcess, wanted: Writes) -> bool {
+        let mut writes = Writes { writer: stack.serial, last: u64::MAX };
+        while writes.writer != wanted.writer {
+            let Some(earlier) = self.found.get(&writes.writer) else { return false };
+            writes = *earlier;
+        }
+        writes.last >= wanted.last
+    }
+
+    /// A later version of a step does the work of the earlier ones too.
+    fn lacks_step(&self, stack: &SimProcess, step: &ServiceRecord) -> bool {
+        let runs = self.done.iter().filter(|(process, _)| process.slot.service == step.spec.name);
+        let mut sufficient =
+            runs.skip_while(|(process, _)| !process.spec.has_same_instance_spec(&step.spec)).peekable();
+        sufficient.peek().is_some() && !sufficient.any(|(_, writes)| self.has_writes(stack, *writes))
+    }
+
+    /// What a recovery has lost from the log may be the only record that the data went back.
+    pub(super) fn check_steps(&self, look: &Look<'_>) -> CheckResult {
+        let state = look.state;
+        if look.view.verdict.level >= Severity::Warning
+            || state.level < FeatureLevel::V0_14
+            || state.cluster.recovery.is_some()
+        {
+            return Ok(());
+        }
+        for slot in
+            state.stacks.keys().map(|owner| owner.first_slot()).filter(|it| !self.accepted.contains(it))
+        {
+            let Some(home) = state.data_home(&slot) else { continue };
+            let running = look.host_of(&home.node).and_then(|host| find_stack(&look.hosts[host], &slot));
+            let Some(stack) = running.filter(|stack| stack.token == home.generation) else { continue };
+            for step in state.list_stack_members(&slot.service) {
+                let name = &step.spec.name;
+                // The simulated steps that wait for nothing have no database to change.
+                let is_migration =
+                    !step.spec.relations().after.is_empty() && !state.has_left_stack(&step.spec);
+                let is_finished =
+                    state.finished_run(&name.first_slot()).is_some_and(|run| run.is_finished_well());
+                let is_released =
+                    state.project_of(name).is_some() && state.find_member_change(name).is_none();
+                if is_migration && is_finished && is_released && self.lacks_step(stack, step) {
+                    return Err(format!(
+                        "the verdict is {}, but {slot} has started with {}, which are from before {name}",
+                        look.view.verdict.word, stack.found_writes
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
