@@ -18,7 +18,7 @@ impl EntryApplier<'_> {
             CopyFinding::SourceNumber(found) if found.generation == last.generation && *found > last => {
                 self.advance_count(slot, found.number);
                 self.update_trust(slot, |trust| {
-                    trust.count.expected = trust.count.expected.max(found.number)
+                    trust.count.expected = trust.count.expected.max(found.number);
                 });
             }
             CopyFinding::Ahead { node, copy } if self.state.is_copy_ahead(slot, *copy) => {
