@@ -116,7 +116,7 @@ pub use operator_access::OperatorDenial;
 pub use part::PartSource;
 pub use part_update::PartUpdate;
 pub use plain_texts::name_earlier_secret;
-pub use prerequisites::Prerequisite;
+pub use prerequisites::{Prerequisite, ReturningMount};
 pub use quorate_model::access::SecretPhase;
 use quorate_model::asset::{AssetVersion, ConfigBody, Package};
 use quorate_model::backup::BackupStatus;

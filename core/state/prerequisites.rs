@@ -4,9 +4,9 @@
 use core::net::IpAddr;
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
-use quorate_model::spec::{ContainerEngine, MachineNetwork, ServiceSpec, Transport, Workload};
+use quorate_model::spec::{ContainerEngine, MachineNetwork, ServiceRole, ServiceSpec, Transport, Workload};
 use quorate_model::units::CpuMillis;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{State, Supply};
 
@@ -15,7 +15,8 @@ const COMMON_NETWORKS: [&str; 4] = ["bridge", "default", "host", "none"];
 /// How far a chain of `placement.with` is followed.
 pub(crate) const MAX_CARRIERS: usize = 16;
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+/// Nodes send these to one another, so a new variant comes last.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Prerequisite {
     Path(String),
     Device(String),
@@ -96,7 +97,58 @@ impl Prerequisite {
     }
 }
 
+/// A folder of the host or an external volume that a container is to mount again, on the only node that it can run on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReturningMount {
+    pub service: ServiceName,
+    pub node: NodeId,
+    pub engine: ContainerEngine,
+    pub source: Prerequisite,
+}
+
 impl State {
+    /// The mounts that a rollback brings back, and that may have been removed meanwhile. `after` is the State that it leaves.
+    pub fn list_returning_mounts(&self, after: &Self) -> Vec<ReturningMount> {
+        let mut returning = Vec::new();
+        for (name, service) in after.services.iter() {
+            let is_changed = self.services.get(name).is_none_or(|old| old.spec != service.spec);
+            if !is_changed
+                || service.wanted_count() == 0
+                || after.project_role_of(service) == ServiceRole::Step
+            {
+                continue;
+            }
+            let Some(node) = after.find_only_node(&service.spec) else { continue };
+            let present = self.find_last_writing_spec(name).map(Prerequisite::list_for).unwrap_or_default();
+            for supply in after.list_prerequisites(&service.spec) {
+                if let Supply::Prerequisite(
+                    engine,
+                    source @ (Prerequisite::Path(_) | Prerequisite::Volume(_)),
+                ) = supply
+                    && !present.contains(&source)
+                {
+                    returning.push(ReturningMount {
+                        service: name.clone(),
+                        node: node.clone(),
+                        engine,
+                        source,
+                    });
+                }
+            }
+        }
+        returning
+    }
+
+    /// The node to which its data, a pin or the size of the cluster ties this service.
+    fn find_only_node(&self, spec: &ServiceSpec) -> Option<&NodeId> {
+        let is_pinned_to = |node: &&NodeId| {
+            let mut constraints = spec.placement.constraints.iter();
+            constraints.any(|it| it.attribute == "node" && it.equal && it.value == node.as_str())
+        };
+        let with_data = self.find_data_node(&self.find_last_carrier(spec).first_slot());
+        with_data.or_else(|| self.nodes.keys().find(|node| self.nodes.len() == 1 || is_pinned_to(node)))
+    }
+
     /// The prerequisites that a node has to meet before the service comes to it. This omits those that may appear only
     /// with the service, such as a path on a disk that its carrier mounts, or a floating address.
     pub fn list_prerequisites(&self, spec: &ServiceSpec) -> Vec<Supply> {

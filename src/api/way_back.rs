@@ -1,5 +1,6 @@
 //! Gathers what the planner of ways back needs, and adds its plan to dry runs and to the answers of writes.
 
+use futures::future::join_all;
 use quorate_host::cluster_time::cluster_now;
 use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, SlotId};
@@ -54,13 +55,39 @@ fn plan_safe_rollback(
     }
 }
 
+/// Refuses a rollback that would fail for lack of a folder or an external volume.
+async fn check_returning_mounts(
+    node_api: &dyn NodeApi,
+    state: &State,
+    after: &State,
+) -> Result<(), ApiError> {
+    let mounts = state.list_returning_mounts(after);
+    let answers = join_all(mounts.iter().map(|mount| node_api.look_for_mount(mount.clone()))).await;
+    let Some((mount, _)) = mounts.iter().zip(answers).find(|(_, answer)| *answer == Some(false)) else {
+        return Ok(());
+    };
+    Err(ApiError::new(
+        ErrorCode::Rejected,
+        format!(
+            "the earlier version of {} mounts {}, which is missing or unreachable on {}; nothing was changed",
+            mount.service,
+            mount.source.describe(),
+            mount.node
+        ),
+        "bring that back, or deploy the earlier file with another mount",
+    ))
+}
+
 async fn plan(
     node_api: &dyn NodeApi,
     (state, after): (&State, &State),
     command: &Command,
     found: Option<&FoundBackup>,
 ) -> Result<Option<WayBackPlan>, ApiError> {
-    let Command::ChangeData(slot, _) = command else { return plan_safe_rollback(state, after, command) };
+    let Command::ChangeData(slot, _) = command else {
+        check_returning_mounts(node_api, state, after).await?;
+        return plan_safe_rollback(state, after, command);
+    };
     let (view, _) = read::load_view(node_api, true).await?;
     let row = view.data.get(&slot.to_string()).map(AsRef::as_ref);
     Ok(plan_data_choice((state, after), command, row, found, view.at))

@@ -293,6 +293,10 @@ impl NodeApi for NodeHandle {
         crate::data::restore_rehearsal::ask_node(&self.0, node, slot, change).boxed()
     }
 
+    fn look_for_mount(&self, mount: quorate_state::ReturningMount) -> BoxFuture<'_, Option<bool>> {
+        crate::supplies::look_on_node(&self.0, mount.node, mount.engine, mount.source).boxed()
+    }
+
     fn forecast_losses(&self, subjects: Vec<String>) -> BoxFuture<'_, Result<JointLoss, SubmitError>> {
         let forecast = self.ask_planner(move |state, observed, verdicts| {
             let nodes = quorate_plan::select_lost_nodes(state, observed, &subjects).map_err(|why| {

@@ -254,6 +254,10 @@ impl Bulk for BulkCallServer {
         restore_rehearsal::answer_call(self.0.clone(), request.get_ref()).await.map(Response::new)
     }
 
+    async fn look_for(&self, request: Request<Packet>) -> CallResult<Packet> {
+        crate::supplies::answer_look(&self.0, request.get_ref()).await.map(Response::new)
+    }
+
     async fn old_secret(&self, _: Request<Packet>) -> CallResult<Packet> {
         Ok(Response::new(encode_packet(&self.0.peers.secret.old_text())))
     }

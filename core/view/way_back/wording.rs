@@ -52,10 +52,7 @@ impl WayBackPlan {
         lines.extend(self.data.iter().filter(|data| !is_plain(data)).map(|data| warn(data.describe())));
         let has_exception = |data: &PlannedData| {
             data.path.is_none()
-                && self
-                    .data
-                    .iter()
-                    .any(|other| other.owner == data.owner && other.source != PlannedSource::Newest)
+                && self.data.iter().any(|other| other.owner == data.owner && !is_plain(&other))
         };
         let newest = Vec::from_iter(self.data.iter().filter(is_plain).map(|data| {
             let rest = if has_exception(data) { "the rest of " } else { "" };

@@ -18,7 +18,7 @@ use quorate_model::spec::SpecDefaults;
 use quorate_state::catalogue::Listing;
 use quorate_state::command::{Command, DataChange, Proposal};
 use quorate_state::plan_report::{JointLoss, Preview};
-use quorate_state::{Answer, FoundBackup, KvChange, ReportedData, State};
+use quorate_state::{Answer, FoundBackup, KvChange, ReportedData, ReturningMount, State};
 use quorate_trends::{TrendQuery, Trends};
 use quorate_view::incidents::TroubleRecord;
 use quorate_view::{ClusterView, Outlook, OutlookQuery};
@@ -228,6 +228,9 @@ pub trait NodeApi: Send + Sync + 'static {
         slot: SlotId,
         change: DataChange,
     ) -> BoxFuture<'_, anyhow::Result<Result<FoundBackup, String>>>;
+
+    /// Asks the node whether it has the source of this mount. `None` if that is not known.
+    fn look_for_mount(&self, mount: ReturningMount) -> BoxFuture<'_, Option<bool>>;
 
     /// Forecasts the loss of these nodes, labels and segments: which nodes would be lost, and the consequences.
     fn forecast_losses(&self, subjects: Vec<String>) -> BoxFuture<'_, Result<JointLoss, SubmitError>>;

@@ -236,3 +236,15 @@ fn data_return_to_their_earlier_writer_from_where_another_one_has_moved_them() {
     let file = return_to_first(&[&first, &passed, &moved], "web");
     assert!(!file.contains("/srv/"), "{file}");
 }
+
+#[test]
+fn only_a_mount_that_returns_has_to_be_looked_for() {
+    for (later, expected) in [(NOTHING, &["the path /srv/a"][..]), (OTHER_FOLDER, &[]), (FOLDER, &[])] {
+        let mut project = start(with(FOLDER));
+        project.release(with(later));
+        let before = project.cluster.state.clone();
+        project.cluster.ok(roll_back("shop.stack", None));
+        let mounts = before.list_returning_mounts(&project.cluster.state);
+        assert_eq!(Vec::from_iter(mounts.iter().map(|mount| mount.source.describe())), expected, "{later}");
+    }
+}
