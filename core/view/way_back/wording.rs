@@ -150,8 +150,7 @@ impl DataDoubt {
                 "it goes back with the copy only if a restore has replaced it since".to_owned()
             }
             Self::UnreadRepository => {
-                "it will start on the newest backup that qualifies, and its repository has not been read"
-                    .to_owned()
+                "it will start on the newest backup that its node finds in the repository".to_owned()
             }
             Self::NoBackup(why) => format!("it will wait for a choice, because {why}"),
         }
