@@ -145,7 +145,9 @@ fn advise_on_start(lost: &State, new: &State, service: &ServiceRecord) -> Option
     if service.stopped && !lost.services.get(name)?.stopped && service.spec.origin.address_of.is_none() {
         return Some(format!("{name} is stopped until you run `{}`", Act::Start(name.clone())));
     }
-    let finished = new.finished_run(&name.first_slot()).filter(|_| !service.is_job())?;
+    // The plan says exactly which steps of a release the data will lack.
+    let is_planned = new.project_of(name).is_some();
+    let finished = new.finished_run(&name.first_slot()).filter(|_| !service.is_job() && !is_planned)?;
     // A migration often writes to a database outside its project, so all restored data count.
     let newest = new.lost_data.keys().map(|slot| Some(lost.find_backups(slot)?.backups.first()?.at));
     may_lack_work(newest, finished.at).then(|| {
