@@ -93,7 +93,7 @@ impl Shop {
         };
         let text = [
             "{name: shop.stack, group: shop, stack: {services: [shop-db, shop-migrate, shop-web]}, \
-             state: {dir: data, backup: /b, copies: 1, max_loss: 1h}}"
+             state: {backup: /b, copies: 1, max_loss: 1h}}"
                 .to_owned(),
             member("db", "image: 'db:1', volumes: ['rows:/rows']", "restart: always"),
             member(
