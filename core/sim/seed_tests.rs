@@ -160,3 +160,8 @@ fn an_instance_under_a_frozen_guard_is_not_shown_as_stopped() {
 fn replayed_moves_a_restore_and_advice_to_migrate_are_no_violations() {
     run_without_violation([264_500_856, 264_501_278, 264_500_039]);
 }
+
+#[test]
+fn a_service_that_may_lose_all_data_may_restart_on_a_disk_that_was_just_wiped() {
+    run_without_violation([7_000_000_985]);
+}
