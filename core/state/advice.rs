@@ -42,6 +42,8 @@ pub enum Act {
     SteerJob(ServiceName, JobAction),
     /// Ends an election, although acknowledged writes may be lost.
     ForcePrimary(ServiceName),
+    /// The same for the member on this node, which has no data.
+    PromoteEmpty(ServiceName, NodeId),
     Migrate(SlotId, Option<NodeId>),
     /// Moves the only instance of a service.
     MigrateService(ServiceName),
@@ -84,6 +86,7 @@ impl fmt::Display for Act {
             Self::SteerRollout(service, action) => format!("rollout {} {service}", action.name()),
             Self::SteerJob(job, action) => action.to_command_line(job),
             Self::ForcePrimary(service) => format!("switchover {service} --accept-loss"),
+            Self::PromoteEmpty(service, node) => format!("switchover {service} --to {node} --accept-loss"),
             Self::Migrate(slot, None) => format!("migrate {slot}"),
             Self::Migrate(slot, Some(node)) => format!("migrate {slot} --to {node}"),
             Self::MigrateService(service) => format!("migrate {service}"),

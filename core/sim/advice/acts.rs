@@ -150,6 +150,10 @@ fn build_command(act: Act, state: &State, hosts: &[SimHost]) -> Option<Command> 
             service,
             PrimaryChange::Request(SwitchRequest { to: None, accepts_loss: true }),
         ),
+        Act::PromoteEmpty(service, node) => Command::ChangePrimary(
+            service,
+            PrimaryChange::Request(SwitchRequest { to: Some(node), accepts_loss: true }),
+        ),
         Act::Migrate(slot, to) => state.build_migration(slot, to).ok()?,
         Act::MigrateService(service) => {
             let replica = state.services.get(&service).map(|record| state.first_replica(record));
@@ -191,7 +195,8 @@ pub(super) fn find_kind(act: &Act) -> CoverageEvent {
         | Act::Purge(_)
         | Act::Unhold(_)
         | Act::SteerJob(..)
-        | Act::ForcePrimary(_) => CoverageEvent::AdviceOnServices,
+        | Act::ForcePrimary(_)
+        | Act::PromoteEmpty(..) => CoverageEvent::AdviceOnServices,
         Act::RollBack(..)
         | Act::SteerRollout(..)
         | Act::Migrate(..)

@@ -29,6 +29,7 @@ use quorate_model::primary::{MemberData, MemberDuty, ReplicationPosition};
 use quorate_model::units::Millis;
 
 use super::{Candidate, MemberSet, MemberStanding, RoleHolder, SwitchRequest, SyncRule};
+use crate::{Act, Advice, advise};
 
 /// This many promotions may fail in a row before the next one is delayed.
 const UNDELAYED_FAILURES: u64 = 2;
@@ -140,6 +141,19 @@ impl<'a> MemberSet<'a> {
         let Some(best) = self.find_furthest() else { return false };
         self.check_complete(best).is_err()
             || self.find_awaited_witness().is_some_and(|awaited| awaited.doubted.has_rebooted())
+    }
+
+    /// How an operator can end an election that waits because acknowledged writes may be lost.
+    pub fn advise_forced_promotion(&self) -> Option<Advice> {
+        let best = self.find_furthest().filter(|_| self.record.holder.is_none() && self.risks_loss())?;
+        if self.choose_with_loss(&SwitchRequest { to: None, accepts_loss: true }).is_some() {
+            let force = Act::ForcePrimary(self.name.clone());
+            return Some(advise!("you accept that acknowledged writes may be lost: {force}", force = force));
+        }
+        // An empty primary would erase the data of a member that has yet to answer.
+        self.check_all_answered().ok()?;
+        let force = Act::PromoteEmpty(self.name.clone(), best.node?.clone());
+        Some(advise!("you accept that all data are lost, because no member has any: {force}", force = force))
     }
 
     /// True if a primary has served, or if the members have data from before State knew the service.

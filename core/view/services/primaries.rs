@@ -279,11 +279,7 @@ fn list_next_steps(state: &State, set: &MemberSet<'_>) -> Vec<NextStepView> {
     let mut add = |what: String, condition: Advice| {
         steps.push(NextStepView { what, when_ms: None, condition: Some(condition) });
     };
-    if set.record.holder.is_none() && set.risks_loss() {
-        let condition = advise!(
-            "you accept that acknowledged writes may be lost: {force}",
-            force = Act::ForcePrimary(set.name.clone())
-        );
+    if let Some(condition) = set.advise_forced_promotion() {
         add("the furthest member that has answered is promoted".to_owned(), condition);
     }
     if needs_restore(state, set) {

@@ -5,8 +5,9 @@ use quorate_model::observation::ExecutorFact;
 use quorate_model::primary::{DutyProgress, MemberData, MemberDuty, MemberReport, ReplicationPosition};
 use quorate_model::spec::ExecutorKind;
 use quorate_model::units::Millis;
-use quorate_state::command::{Command, PrimaryChange};
-use quorate_state::primaries::PrimaryRecord;
+use quorate_state::command::{Command, PrimaryChange, SwitchRequest};
+use quorate_state::primaries::{MemberSet, PrimaryRecord};
+use quorate_state::{Act, Advises};
 
 use crate::choices::answer_duties;
 use crate::world::{World, node};
@@ -188,4 +189,24 @@ fn the_data_of_a_removed_replica_are_needed_only_while_an_election_may_ask_it() 
     assert_eq!(world.state.list_needed_data(&host).len(), 1);
     answer_duties(&mut world);
     assert_eq!(world.state.list_needed_data(&host).len(), 0);
+}
+
+#[test]
+fn an_empty_member_is_advised_by_its_node_and_only_once_all_have_answered() {
+    let mut world = electing();
+    let name = "db".parse().unwrap();
+    let list_acts = |world: &World| {
+        let set = MemberSet::read(&world.state, &world.observed, &name, |_| true).unwrap();
+        set.advise_forced_promotion().map(|advice| advice.list_acts()).unwrap_or_default()
+    };
+    for member in ["db/0", "db/1", "db/2"] {
+        assert_eq!(list_acts(&world), []);
+        answer(&mut world, member, 0, |report| report.data = Some(MemberData::Empty));
+    }
+    assert_eq!(choose_after(&mut world, 100), None);
+    let acts = list_acts(&world);
+    let [Act::PromoteEmpty(_, node)] = acts.as_slice() else { panic!("{acts:?}") };
+    let request = SwitchRequest { to: Some(node.clone()), accepts_loss: true };
+    world.ask(Command::ChangePrimary(name.clone(), PrimaryChange::Request(request)));
+    assert!(choose_after(&mut world, 101).is_some());
 }
