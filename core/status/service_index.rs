@@ -7,10 +7,9 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use quorate_model::ids::ServiceName;
 use quorate_view::delta::changed_rows;
-use quorate_view::{ClusterView, ServiceView, Severity};
+use quorate_view::{ClusterView, ServiceView, Severity, VerdictWord};
 
 use crate::topics::calm::InstanceTotals;
-use crate::topics::work::{is_rolled_back, is_switching};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ServiceIndex {
@@ -39,4 +38,18 @@ impl ServiceIndex {
     pub fn list_notable(&self) -> impl Iterator<Item = &ServiceView> {
         self.notable.iter().filter_map(|name| self.services.get(name)).map(AsRef::as_ref)
     }
+}
+
+pub(crate) fn find_rollback_reason(service: &ServiceView) -> Option<&str> {
+    service.rollout.as_ref()?.rollback.as_ref()?.failure()
+}
+
+pub(crate) fn is_switching(service: &ServiceView) -> bool {
+    service.primary.as_ref().is_some_and(|primary| primary.switching)
+        || service.verdict.word == VerdictWord::Switching
+}
+
+/// True if the service was rolled back after a failed deploy, or is being rolled back.
+fn is_rolled_back(service: &ServiceView) -> bool {
+    find_rollback_reason(service).is_some()
 }

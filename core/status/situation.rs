@@ -26,10 +26,10 @@ use crate::topics::calm::{InstanceTotals, word_verdict};
 use crate::topics::hosts::{HostTopic, list_disk_topics, list_engine_topics, list_other_topics};
 use crate::topics::quorum::QuorumTopic;
 use crate::topics::releases::holds_release;
-use crate::topics::services::{ServiceTopic, lacks_primary, runs_twice};
+use crate::topics::services::{ServiceTopic, lacks_primary};
 use crate::topics::silence::SilentNodes;
 use crate::topics::work::{WorkTopic, find_failed_rollouts, find_notice, list_shutdowns, list_stuck_drains};
-use crate::trouble::{Trouble, TroubleCause, fold_troubles};
+use crate::trouble::{Trouble, TroubleCause, fold_troubles, runs_twice};
 
 /// The lines name only a few of many silent nodes.
 const MAX_ACTS: usize = 16;

@@ -137,9 +137,17 @@ fn fold(cause: TroubleCause, mut services: Vec<&ServiceView>) -> Option<Trouble>
         cause,
         level: worst.verdict.level,
         priority: worst.priority,
-        down: services.iter().filter(|service| crate::topics::services::is_down(service)).count(),
+        down: services.iter().filter(|service| is_down(service)).count(),
         services: services.iter().map(|service| service.name.clone()).collect(),
     })
+}
+
+pub(crate) fn runs_twice(service: &ServiceView) -> bool {
+    service.replicas.healthy > 0 && service.problems.iter().any(|problem| problem.kind.is_double_run())
+}
+
+pub(crate) fn is_down(service: &ServiceView) -> bool {
+    service.verdict.level == Severity::Critical && !service.serves_in_part()
 }
 
 /// Lists the instances of a service that are not in order.
@@ -162,7 +170,7 @@ fn find_cause(view: &ClusterView, service: &ServiceView) -> TroubleCause {
         return TroubleCause::NoQuorum;
     }
     // Among the consequences of a lost node, a second copy would read as an outage that can be waited out.
-    if crate::topics::services::runs_twice(service) {
+    if runs_twice(service) {
         return own();
     }
     let is_silent = |name: &&NodeId| view.nodes.get(*name).is_some_and(|node| node.state != NodeState::Alive);

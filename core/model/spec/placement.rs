@@ -5,9 +5,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Relations;
 use super::field_values::parse_constraint;
 use super::relations::insert_placement_relations;
-use super::{Relations, ServiceSpec};
 use crate::document::{
     Field, KeyDoc, YamlMapBuilder, YamlValue, key, yaml_choice, yaml_map, yaml_text, yaml_unquoted,
 };
@@ -44,13 +44,6 @@ pub struct Constraint {
     /// True for `==`, false for `!=`.
     pub equal: bool,
     pub value: String,
-}
-
-impl ServiceSpec {
-    /// The only node that the service may run on, if a constraint names one.
-    pub fn find_pin(&self) -> Option<NodeId> {
-        self.placement.constraints.iter().find_map(Constraint::to_pin)
-    }
 }
 
 impl Constraint {

@@ -15,6 +15,11 @@ use crate::ids::GroupName;
 use crate::units::Millis;
 
 impl ServiceSpec {
+    /// The only node that the service may run on, if a constraint names one.
+    pub fn find_pin(&self) -> Option<crate::ids::NodeId> {
+        self.placement.constraints.iter().find_map(super::Constraint::to_pin)
+    }
+
     /// How long an instance keeps serving after it has left the catalogue. The default is zero unless callers have
     /// another instance to switch to.
     pub fn linger_time(&self) -> Millis {

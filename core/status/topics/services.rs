@@ -15,7 +15,7 @@ use crate::fitted_text::{FittedText, NARROWEST_LINE, cut_to_width, forms};
 use crate::narrator::{Narrator, StatusLines};
 use crate::phrases::{capitalize, count_noun, format_share, format_span, quote_text};
 use crate::remedy::{Remedy, RemedySubject};
-use crate::trouble::list_ailing_instances;
+use crate::trouble::{is_down, list_ailing_instances, runs_twice};
 
 #[derive(Debug, Clone)]
 pub(crate) enum ServiceTopic {
@@ -37,14 +37,6 @@ pub(crate) fn lacks_primary(service: &ServiceView) -> bool {
             .primary
             .as_ref()
             .is_some_and(|it| it.instance.is_none() && (it.term > 0 || !service.nodes.is_empty()))
-}
-
-pub(crate) fn runs_twice(service: &ServiceView) -> bool {
-    service.replicas.healthy > 0 && service.problems.iter().any(|problem| problem.kind.is_double_run())
-}
-
-pub(crate) fn is_down(service: &ServiceView) -> bool {
-    service.verdict.level == Severity::Critical && !service.serves_in_part()
 }
 
 fn word_site(

@@ -21,7 +21,7 @@ use crate::fitted_text::{FittedText, NARROWEST_LINE, cut_to_width, forms};
 use crate::narrator::{Narrator, StatusLines};
 use crate::phrases::{capitalize, count_noun, format_share, name_some, pick, quote_text, service_of};
 use crate::remedy::{Remedy, RemedySubject};
-use crate::service_index::ServiceIndex;
+use crate::service_index::{ServiceIndex, find_rollback_reason, is_switching};
 use crate::trouble::{Trouble, TroubleCause};
 
 /// More instances than this on a host that shuts down are counted instead of named.
@@ -49,10 +49,6 @@ pub(crate) enum WorkTopic {
 fn list_running(view: &ClusterView) -> impl Iterator<Item = &OperationView> {
     let operations = view.operations.values().map(|operation| &**operation);
     operations.filter(|operation| operation.result.is_none() && operation.parent.is_none())
-}
-
-fn find_rollback_reason(service: &ServiceView) -> Option<&str> {
-    service.rollout.as_ref()?.rollback.as_ref()?.failure()
 }
 
 /// True if all instances are healthy and run the newest spec. A warning then has another cause than the last rollout.
@@ -547,14 +543,4 @@ fn word_cordons(narrator: &Narrator<'_>, nodes: &[NodeId]) -> Option<StatusLines
         word_safety(narrator),
         advice,
     ))
-}
-
-pub(crate) fn is_switching(service: &ServiceView) -> bool {
-    service.primary.as_ref().is_some_and(|primary| primary.switching)
-        || service.verdict.word == VerdictWord::Switching
-}
-
-/// True if the service was rolled back after a failed deploy, or is being rolled back.
-pub(crate) fn is_rolled_back(service: &ServiceView) -> bool {
-    find_rollback_reason(service).is_some()
 }
