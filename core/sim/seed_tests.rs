@@ -165,3 +165,9 @@ fn replayed_moves_a_restore_and_advice_to_migrate_are_no_violations() {
 fn a_service_that_may_lose_all_data_may_restart_on_a_disk_that_was_just_wiped() {
     run_without_violation([7_000_000_985]);
 }
+
+#[test]
+fn a_choice_of_other_data_replaces_a_restore_in_the_same_entry() {
+    let outcome = run(7_000_001_682, &SimOptions { site: true, ..SimOptions::default() });
+    assert_eq!(outcome.violations.first(), None);
+}

@@ -139,6 +139,10 @@ impl DataHistory {
                         ) => {
                             self.slots.entry(slot.clone()).or_default().restore_requests.insert(now);
                         }
+                        // Both choices have the token of their entry, and the later one replaces the restore.
+                        Command::ChangeData(slot, DataChange::StartEmpty | DataChange::UseCopy { .. }) => {
+                            self.slots.entry(slot.clone()).or_default().restore_requests.remove(&now);
+                        }
                         Command::DeployWithData { data, .. } if has_note => {
                             self.observe_existing_data(data, hosts);
                         }
