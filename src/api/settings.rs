@@ -41,6 +41,12 @@ pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, 
     let values: BTreeMap<&str, &str> =
         request.values.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     if values.keys().any(|name| name.starts_with("backup.")) {
+        if let Some(other) = values.keys().find(|name| !name.starts_with("backup.")) {
+            return Err(ApiError::usage(
+                format!("cannot set {other} together with the settings of backups"),
+                "set it in a command of its own",
+            ));
+        }
         let parse = |(name, value): (&str, &str)| {
             BackupSetting::parse(name, value).map_err(|why| {
                 ApiError::usage(

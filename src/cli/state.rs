@@ -411,7 +411,7 @@ fn choose_restore(
         RestorePoint::Until(time) => {
             match data.choose_backup_until(time, view.at) {
                 Some(backup) => {
-                    refuse_unchecked_backups(data, time, &backup.describe())?;
+                    refuse_unchecked_backups(data, (time, view.at), &backup.describe())?;
                     (WantedBackup::Id(backup.id), false)
                 }
                 // Its node also looks into the repositories that its services once had.

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_model::data_backup::WantedBackup;
+use quorate_model::job::format_utc;
 use quorate_model::units::WallMs;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ViewSelection, ViewTable};
@@ -91,10 +92,20 @@ pub(super) async fn list_warnings_since(
 }
 
 /// A backup that has not passed its check may be whole, and much closer to the wanted time than the `checked` one.
-pub(super) fn refuse_unchecked_backups(data: &DataView, time: WallMs, checked: &str) -> Result<(), ApiError> {
+pub(super) fn refuse_unchecked_backups(
+    data: &DataView,
+    (time, now): (WallMs, WallMs),
+    checked: &str,
+) -> Result<(), ApiError> {
     let Some(backups) = data.backups.as_ref().filter(|backups| backups.may_have_unchecked_until(time)) else {
         return Ok(());
     };
+    if time > now {
+        return Err(ApiError::failed(
+            format!("{} is in the future: the cluster's time is {}", format_utc(time), format_utc(now)),
+            format!("name an earlier time, or use `--restore latest` for {checked}"),
+        ));
+    }
     Err(ApiError::failed(
         format!("{} may have unchecked backups that are closer to that time than {checked}", data.instance),
         format!("choose a backup by its id; `restic -r {} snapshots` lists all", backups.repository),

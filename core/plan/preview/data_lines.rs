@@ -86,6 +86,10 @@ impl<'a> ReportedFolders<'a> {
 
     /// The size and age of the slot's newest data, to follow a noun.
     pub fn describe_newest(self, state: &State, slot: &SlotId) -> String {
+        // Nobody measures folders of the host, and the volumes alone would understate what is at stake.
+        if !state.list_backed_up_folders(slot).is_empty() {
+            return String::new();
+        }
         self.describe(state.data_home(slot).and_then(|home| self.find_home(slot, home)))
     }
 
@@ -117,7 +121,7 @@ impl<'a> ReportedFolders<'a> {
                     _ => format!("an empty folder on {to}"),
                 },
             };
-            let contents = self.describe(newest);
+            let contents = self.describe_newest(now, slot);
             let fate = if from == to { "are put aside" } else { "stay" };
             let without = name_left_data(now, slot);
             let words = format!("gets {start}, {without}{contents}, which {fate} on {from}");

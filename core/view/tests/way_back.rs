@@ -114,7 +114,9 @@ fn a_restore_promises_the_span_of_the_backup_that_was_found_and_nothing_without_
     assert!(
         list_lines(&plan)[0].ends_with("before 1970-01-01T00:00:01Z and none after 1970-01-01T00:00:05Z")
     );
-    assert_eq!(list_sources(&plan_choice(&s, restore(), None)), json!([["db/0", null, "unknown"]]));
+    let unread = plan_choice(&s, restore(), None);
+    assert_eq!(list_sources(&unread), json!([["db/0", null, "unknown"]]));
+    assert!(list_lines(&unread)[0].starts_with("db/0 will start on the newest backup"));
 }
 
 #[test]

@@ -82,7 +82,7 @@ impl WayBackPlan {
             [_] if !matches!(self.kind, WayBackKind::Recovery | WayBackKind::Rebuild) => None,
             runs => {
                 let name_run = |run: &PlannedRun| match run.release {
-                    Some(number) => format!("release {number} of {}", run.name),
+                    Some(number) => format!("{} (release {number})", run.name),
                     None => run.name.clone(),
                 };
                 Some(format!(
@@ -110,10 +110,11 @@ impl PlannedData {
             PlannedSource::Unknown => {
                 let why =
                     self.doubt.as_ref().map(|doubt| doubt.describe(owner, node.as_ref())).unwrap_or_default();
-                return format!(
-                    "it is not known which data {} will get: {why}",
-                    name_data(owner, path.as_ref())
-                );
+                let data = name_data(owner, path.as_ref());
+                return match self.doubt {
+                    Some(DataDoubt::UnreadRepository) => format!("{data} {why}"),
+                    _ => format!("it is not known which data {data} will get: {why}"),
+                };
             }
             PlannedSource::Empty => return format!("{owner} will start on an empty folder"),
             PlannedSource::Backup => {
@@ -150,7 +151,7 @@ impl DataDoubt {
                 "it goes back with the copy only if a restore has replaced it since".to_owned()
             }
             Self::UnreadRepository => {
-                "it will start on the newest backup that its node finds in the repository".to_owned()
+                "will start on the newest backup that its node finds in the repository".to_owned()
             }
             Self::NoBackup(why) => format!("it will wait for a choice, because {why}"),
         }

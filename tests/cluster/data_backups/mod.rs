@@ -206,6 +206,7 @@ fn a_drill_writes_nothing_and_a_restore_in_doubt_stops_nothing() {
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     });
     assert!(planned == refused && refused.1.contains("has no backup 00000000"), "{planned:?}, {refused:?}");
+    first.expect_failure("state db/0 --restore 2099-01-01T00:00 --dry-run", "is in the future");
     assert_eq!(run_restic(&repository, &["list", "snapshots"]).lines().count(), 1);
 
     fs::write(folder_of_drill.join("note"), "moved").unwrap();
