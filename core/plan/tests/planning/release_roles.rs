@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{ExecutorKind, OnFailure, ServiceRole, ServiceSpec, SpecDefaults, parse_services};
 use quorate_state::ReleaseFate;
-use quorate_state::command::{Command, ReleaseOrder};
+use quorate_state::command::{Command, DataChange, ReleaseOrder};
 
 use crate::ended_runs::ends;
 use crate::releases::{carry_out, end_migration, fate, rollback, running, take_changes};
@@ -189,4 +189,23 @@ fn a_server_that_crashes_after_its_turn_fails_the_release_that_waits_for_it() {
     assert_eq!(fate(&world), (2, ReleaseFate::Running));
     end_migration(&mut world, 0);
     assert_eq!((running(&world).as_str(), fate(&world)), ("db:1 web:1", (2, ReleaseFate::TakenBack)));
+}
+
+#[test]
+fn an_upgraded_cluster_raises_its_level_only_to_record_that_data_lack_a_step() {
+    let mut world = World::of_this_release(&["n1"]);
+    world.executor("n1", ExecutorKind::Docker, None);
+    world.ask(Command::RaiseLevel { to: FeatureLevel::V0_13 });
+    for name in ["db", "notes"] {
+        world.deploy(&format!("name: {name}\nstate: data"));
+    }
+    world.settle();
+    let services = [("migrate:1", "", "restart: never, after: db"), ("web:1", "", "after: migrate")];
+    carry_out(&mut world, release(&services));
+    end_migration(&mut world, 0);
+    let outcomes = ["notes/0", "db/0"].map(|data| {
+        carry_out(&mut world, Command::ChangeData(data.parse().unwrap(), DataChange::StartEmpty));
+        (world.state.level, world.state.list_step_mismatches().len())
+    });
+    assert_eq!(outcomes, [(FeatureLevel::V0_13, 0), (FeatureLevel::V0_14, 1)]);
 }
