@@ -85,7 +85,7 @@ pub struct DataBackupView {
     pub other_cluster: Option<String>,
     /// The steps that may change these data, and which release last ran each before this backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub steps: Vec<crate::data::steps::StepRunView>,
+    pub steps: Vec<crate::model::steps::StepRunView>,
 }
 
 impl DataBackupView {

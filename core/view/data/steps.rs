@@ -1,43 +1,16 @@
 //! Shows which release's steps have run on each copy and backup, and reports data that do not fit their release.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{GroupName, ServiceName, SlotId};
 use quorate_state::event::Severity;
 use quorate_state::{Advice, Advises, DataSteps, State, StepHistory, StepMismatch, StepSource, slot_range};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use crate::model::cluster::{ClusterView, Explanation, NextStepView, ServiceView};
 use crate::model::data::{DataCopyKind, DataView};
+use crate::model::steps::StepRunView;
 use crate::trouble::problem::{Problem, ProblemKind, ProblemSubject};
-
-/// What one step has done to a copy or a backup. Scripts rely on the field names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct StepRunView {
-    pub project: GroupName,
-    pub step: ServiceName,
-    /// The release that last ran the step on these data; absent if none has.
-    pub release: Option<u64>,
-    /// True if the data may also have a later run of the step, in whole or in part.
-    pub uncertain: bool,
-}
-
-/// The cell of a table, such as `release 2 of shop`.
-pub fn describe_step_runs(runs: &[StepRunView]) -> String {
-    let mut projects: BTreeMap<&GroupName, (Option<u64>, bool)> = BTreeMap::new();
-    for run in runs {
-        let (release, is_uncertain) = projects.entry(&run.project).or_default();
-        *release = run.release.max(*release);
-        *is_uncertain |= run.uncertain;
-    }
-    let cells = projects.into_iter().map(|(project, (release, is_uncertain))| {
-        let release = release.map_or("none".to_owned(), |number| format!("release {number}"));
-        format!("{release} of {project}{}", if is_uncertain { ", perhaps more" } else { "" })
-    });
-    Vec::from_iter(cells).join("; ")
-}
 
 fn list_runs(steps: &DataSteps<'_>, history: Option<StepHistory>) -> Vec<StepRunView> {
     let history = history.unwrap_or_default();

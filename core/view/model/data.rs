@@ -133,7 +133,7 @@ pub struct DataCopyView {
     pub node: NodeId,
     /// The steps that may change these data, and which release last ran each on this copy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub steps: Vec<crate::data::steps::StepRunView>,
+    pub steps: Vec<crate::model::steps::StepRunView>,
     /// Identifies the copy on its node; `0.0` for a folder without a mark.
     pub generation: String,
     /// Whether the copy is the newest, left behind, or older.

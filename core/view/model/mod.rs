@@ -11,4 +11,5 @@ pub(crate) mod primaries;
 pub(crate) mod releases;
 pub(crate) mod shutdowns;
 pub(crate) mod sites;
+pub(crate) mod steps;
 pub(crate) mod traffic;
