@@ -145,7 +145,7 @@ impl EntryApplier<'_> {
                 before.iter().filter_map(|mark| mark.run).map(|run| run.ended_at).max().unwrap_or(self.at);
             self.add_period(&key, earlier, false, before);
             self.update_steps(&key, |record| {
-                record.periods.iter_mut().for_each(|period| period.since = since)
+                record.periods.iter_mut().for_each(|period| period.since = since);
             });
         }
         self.add_period(&key, generation, true, history);
@@ -212,7 +212,7 @@ impl EntryApplier<'_> {
     pub(super) fn date_copy(&mut self, slot: &SlotId, copy: &DatedCopy) -> CommandResult {
         self.require_data(slot)?;
         self.update_steps(&self.state.name_step_record(slot), |record| {
-            record.dated_copy = Some(copy.clone())
+            record.dated_copy = Some(copy.clone());
         });
         Ok(Reply::Accepted)
     }
