@@ -104,6 +104,7 @@ fn a_restore_promises_the_span_of_the_backup_that_was_found_and_nothing_without_
         json!({
             "kind": "restore",
             "runs": [{"name": "db", "release": null}],
+            "step_mismatches": [],
             "data": [{
                 "owner": "db/0", "path": null, "source": "backup", "node": null, "backup": "000000a1",
                 "earliest": "1970-01-01T00:00:01.500Z", "latest": "1970-01-01T00:00:04.250Z",
@@ -123,9 +124,9 @@ fn a_restore_promises_the_span_of_the_backup_that_was_found_and_nothing_without_
 fn a_copy_is_dated_by_its_last_write_and_an_empty_folder_leaves_everything_behind() {
     let mut s = two_with_data();
     let generation = "1.1".parse().unwrap();
-    s.has_folder("db/0", "n3", generation, 1, 30);
+    s.has_folder("db/0", "n3", generation, 1, 1);
     let copy = plan_choice(&s, DataChange::UseCopy { node: id("n3"), generation }, None);
-    let written = Some(WallMs(AT.0 - 30 * 60_000));
+    let written = Some(WallMs(AT.0 - 60_000));
     assert_eq!(list_sources(&copy), json!([["db/0", null, "older_copy"]]));
     assert_eq!(
         (copy.data[0].earliest, copy.data[0].latest, copy.left_behind[0].since),
