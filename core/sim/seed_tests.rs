@@ -171,3 +171,9 @@ fn a_choice_of_other_data_replaces_a_restore_in_the_same_entry() {
     let outcome = run(7_000_001_682, &SimOptions { site: true, ..SimOptions::default() });
     assert_eq!(outcome.violations.first(), None);
 }
+
+#[test]
+fn a_node_that_has_shut_down_beside_its_clone_says_how_it_returns() {
+    let outcome = run(7_000_001_782, &SimOptions { site: true, ..SimOptions::default() });
+    assert_eq!(outcome.violations.first(), None);
+}

@@ -405,6 +405,20 @@ fn next_node_step(
             None,
             Some(format!("{id} does not come back")),
         ),
+        // Its next boot is refused as a possible clone, so it does not return by itself.
+        NodeState::Lost
+            if find_shutdown(ctx, id) == Some(ShutdownView::Complete) && ctx.state.doubts_reboots(id) =>
+        {
+            let condition = advise!(
+                "only the right one of its two hosts runs, and you say so: {attest}",
+                attest = Act::Attest(id.clone())
+            );
+            Some(NextStepView {
+                what: format!("{id} takes work again"),
+                when_ms: None,
+                condition: Some(condition),
+            })
+        }
         NodeState::Lost if find_shutdown(ctx, id) == Some(ShutdownView::Complete) => {
             step(format!("{id} takes work again"), None, Some("its host has booted".to_owned()))
         }
