@@ -43,12 +43,11 @@ class Cluster(Owner):
         type_on(self.choose_desk(), f"{copy}; cd /srv/{name}; quorate deploy -f compose.yaml {WAIT}")
 
     def release_shop(self, mark: int, renames_volume: bool = False) -> None:
-        earlier = self.volume
         if renames_volume:
             self.volume = f"orders{mark}"
         file = {
             "services": {"web": describe_ledger("shop", self.volume, mark)},
-            "volumes": {self.volume: {"x-quorate": {"was": earlier}} if renames_volume else {}},
+            "volumes": {self.volume: {} if self.volume == "orders" else {"x-quorate": {"was": "orders"}}},
             "x-quorate": {"copies": 1, "every": "10s"},
         }
         self.deploy_project("shop", file)
