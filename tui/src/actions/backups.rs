@@ -114,10 +114,15 @@ pub(crate) fn ask_restore(app: &mut App, instance: &str, backup: &DataBackupView
     } else {
         name.to_owned()
     };
-    let notes = vec![(
-        format!("{stopped} will be stopped for the restore; the current data are put aside"),
-        TextRole::Base,
-    )];
+    // The plan says this too, but it may arrive late, and lies below the edge of a small screen.
+    let lost_since = app.clock.date_time(backup.moment().round_start());
+    let notes = vec![
+        (format!("{name} will lack everything written since {lost_since}"), TextRole::Critical),
+        (
+            format!("{stopped} will be stopped for the restore; the current data are put aside"),
+            TextRole::Base,
+        ),
+    ];
     let mut dialog =
         Dialog::new(format!("RESTORE {name}"), Confirmation::TypeName, Chord::ENTER, vec![action]);
     dialog.name_to_type = name.to_owned();

@@ -68,7 +68,7 @@ fn a_restore_names_the_picked_backup_and_needs_the_typed_name() {
     for journey in [["b", "j", "enter"], [":", "type:restore orders-db", "enter"]] {
         let mut cockpit = Keys::over(with_backups(), 100, 30);
         assert_shows(cockpit.all(&journey), &["5 h old", "29 h old"]);
-        assert_shows(cockpit.all(&["2", "ctrl-x"]), &["PLAN", "will be stopped for the restore"]);
+        assert_shows(cockpit.all(&["2", "ctrl-x"]), &["PLAN", "will lack everything written since"]);
         assert_eq!(cockpit.outs, []);
         let (_, line) = take_run(cockpit.all(&["type:orders-db/0", "ctrl-x"]));
         assert_eq!(line, "state orders-db/0 --restore 000000a1 --confirm orders-db/0");
