@@ -13,6 +13,7 @@
 use quorate_model::ids::{NodeId, Revision, SlotId, Token};
 use quorate_model::level::FeatureLevel;
 use quorate_model::standby::CopyNumber;
+use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
 
 use crate::command::DataChange;
@@ -26,6 +27,8 @@ pub struct CopyHistory {
     pub reverted: Vec<Token>,
     /// The entry that last recorded a revert of the newest data.
     pub reverted_at: Revision,
+    /// The generations of displaced data that a backup took the place of, each with the time of that backup.
+    pub restored_over: Vec<(Token, WallMs)>,
 }
 
 /// What the numbers on the disks of nodes have shown.
@@ -120,6 +123,13 @@ impl State {
             && self.list_count_ends(slot).iter().any(is_later)
             && !self.is_left_data_reverted(slot, generation);
         is_new.then_some(DataChange::CompareCopies(CopyFinding::RevertedLeftData(generation)))
+    }
+
+    /// The time of the backup that took the place of these displaced data, if one did.
+    pub fn find_replacing_backup(&self, slot: &SlotId, generation: Token) -> Option<WallMs> {
+        let latest = self.data_backups.get(slot).and_then(|record| record.replaced.as_ref());
+        let earlier = self.copy_histories.get(slot).into_iter().flat_map(|history| &history.restored_over);
+        latest.into_iter().chain(earlier).find(|(replaced, _)| *replaced == generation).map(|(_, at)| *at)
     }
 
     pub fn is_left_data_reverted(&self, slot: &SlotId, generation: Token) -> bool {

@@ -9,30 +9,28 @@ pub(super) fn find_database_row<'a>(view: &'a ClusterView, member: &DataView) ->
     view.data.get(&member.service.first_slot().to_string()).map(AsRef::as_ref)
 }
 
-/// The commands that undo the restore of this member's database. The text is empty if it was not restored, or if
+/// The commands that undo the latest restore of this member's database. The text is empty if it was not restored, or if
 /// none of its earlier data are in reach.
 pub(super) fn describe_way_back(view: &ClusterView, member: &DataView) -> String {
-    if member.find_copy_before_restore().is_none() {
-        return String::new();
-    }
     let name = &member.service;
-    if !view.data_of(name).any(|data| data.find_copy_before_restore().is_some_and(|copy| copy.reachable)) {
+    let choices = view.list_undoing_choices(name);
+    if choices.is_empty() {
         return String::new();
     }
-    // A member that kept the restored data would win the election.
-    let choices = view.data_of(name).filter_map(|data| {
-        let slot = data.instance.parse().ok()?;
-        Some(match data.find_copy_before_restore() {
-            Some(copy) => Act::UseCopy(slot, copy.node.clone(), copy.generation.parse().ok()),
-            None => Act::StartEmpty(slot),
-        })
+    let acts = choices.into_iter().chain([Act::Start(name.clone())]);
+    let late = view.data_of(name).filter(|data| data.has_replaced_data()).map(|data| {
+        format!(
+            "{} has yet to put its earlier data aside, so this does not bring back writes that only it has. For \
+             those, wait until it has started, and look again\n",
+            data.instance
+        )
     });
-    let acts = choices.chain([Act::Start(name.clone())]);
     format!(
-        "\nto undo the restore, and give up what was written since:\n  {} --wait\n  {}\n  {} --yes\n",
+        "\nto undo the restore, and give up what was written since:\n  {} --wait\n  {}\n  {} --yes\n{}",
         Act::Stop(name.clone()),
         Vec::from_iter(acts.map(|act| act.to_string())).join("\n  "),
-        Act::ForcePrimary(name.clone())
+        Act::ForcePrimary(name.clone()),
+        String::from_iter(late)
     )
 }
 

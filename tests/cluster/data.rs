@@ -72,13 +72,16 @@ fn an_instance_waits_for_its_data_until_an_operator_takes_a_copy_and_nothing_is_
     cluster.done(0, &["migrate", "db/0", "--to", "n3", "--wait"]);
     await_visits(&cluster, 2, &["meanwhile", "n3"]);
     assert_eq!(describe_data(&cluster, "db/0")["displaced"].as_array().unwrap().len(), 1);
+    let first = describe_data(&cluster, "db/0")["displaced"][0]["generation"].clone();
     cluster.await_text("deleted", "db/0");
     cluster.done(0, &["state", "db/0", "--use-copy", "n3", "--confirm", "db/0"]);
     await_visits(&cluster, 2, &["n2", "n3"]);
     // The folder is in place before the leader confirms it.
-    await_some("no data are displaced", || {
+    await_some("only the data from meanwhile are displaced", || {
         let data = describe_data(&cluster, "db/0");
-        if data["displaced"] == json!([]) { Ok(()) } else { Err(data.to_string()) }
+        let is_exchanged =
+            matches!(&data["displaced"].as_array().unwrap()[..], [one] if one["generation"] != first);
+        if is_exchanged { Ok(()) } else { Err(data.to_string()) }
     });
 }
 

@@ -338,7 +338,17 @@ fn is_resolved(question: &Question, state: &State) -> bool {
         }
         Question::DisplacedData { slot, node } => {
             let data = parse_slot(slot).ok().and_then(|slot| state.data.get(&slot));
-            data.is_none_or(|data| data.displaced.iter().all(|displaced| displaced.home.node != *node))
+            // A return leaves data behind too, perhaps on the same node, but an operator has decided about those.
+            let is_left_by_return = |left: &quorate_state::DisplacedData| {
+                !left.started_empty
+                    && left
+                        .chosen_by
+                        .as_deref()
+                        .is_some_and(|by| by != quorate_state::DisplacedData::BY_RECOVERY)
+            };
+            data.is_none_or(|data| {
+                data.displaced.iter().all(|left| left.home.node != *node || is_left_by_return(left))
+            })
         }
         Question::FailedRollout { service } => {
             state.services.get(service).is_none_or(|record| !is_bad_version(&record.spec))

@@ -119,10 +119,13 @@ impl EntryApplier<'_> {
     }
 
     fn find_used_count(&self, slot: &SlotId) -> Option<CopyNumber> {
+        let has_counts = |history: &CopyHistory| {
+            CopyHistory { restored_over: Vec::new(), ..history.clone() } != CopyHistory::default()
+        };
         let is_used = |last: &CopyNumber| {
             last.number > 0
                 || self.state.standby_policy(slot).is_some()
-                || self.state.copy_histories.contains_key(slot)
+                || self.state.copy_histories.get(slot).is_some_and(has_counts)
         };
         self.state.find_last_copy(slot).filter(is_used)
     }
@@ -155,6 +158,18 @@ impl EntryApplier<'_> {
             history.reverted.retain(|earlier| left.contains(earlier));
             history.reverted.push(generation);
         });
+    }
+
+    /// The record of the backups knows only the latest restore, and displaced data may outlast several.
+    pub(super) fn record_replacing_backup(&mut self, slot: &SlotId) {
+        let displaced = self.state.data.get(slot).into_iter().flat_map(|data| &data.displaced);
+        let generations = displaced.map(|left| left.home.generation);
+        let known = Vec::from_iter(
+            generations.filter_map(|left| Some((left, self.state.find_replacing_backup(slot, left)?))),
+        );
+        if !known.is_empty() {
+            self.update_history(slot, |history| history.restored_over = known);
+        }
     }
 
     /// An empty row is not stored, and neither is any below the level that knows them.

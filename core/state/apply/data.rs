@@ -378,6 +378,14 @@ impl EntryApplier<'_> {
             returned.into_iter().for_each(|index| drop(data.displaced.remove(index)));
             let node = &pending.node;
             note = Some(if returned.is_some() && pending.chosen_by.is_some() {
+                // The return may be the mistake, so what was written since is protected like the data before it.
+                if self.state.level >= FeatureLevel::V0_14 {
+                    let chosen_by = pending.chosen_by.clone();
+                    add_displaced(
+                        &mut data,
+                        DisplacedData { home: left, at: self.at, started_empty: false, chosen_by },
+                    );
+                }
                 (Severity::Notice, format!("{slot} returns to the data that it had left on {node}"))
             } else if undoes_revert {
                 let text = format!(
@@ -431,6 +439,7 @@ impl EntryApplier<'_> {
             });
         }
         self.state.data.insert(slot.clone(), data);
+        self.record_replacing_backup(slot);
         if self.state.former_data.contains_key(slot) {
             self.state.former_data.remove(slot);
         }

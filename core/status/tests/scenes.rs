@@ -257,6 +257,7 @@ pub fn leave_writes(view: &mut ClusterView) {
         chosen_by: None,
         lost_ms: Some(Millis(84_000)),
         backup_at: None,
+        restored_again: false,
         accepted: false,
     };
     let data = DataView {

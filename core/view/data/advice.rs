@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_model::data_backup::WantedBackup;
-use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::units::WallMs;
 use quorate_state::event::Severity;
 use quorate_state::plan_report::format_data_age;
@@ -31,7 +31,7 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
     let way = |outcome: String, command: Act| WayOut { outcome, command };
     let mut ways = Vec::new();
     // Nothing takes this choice back.
-    if data.choice.as_ref().is_some_and(|choice| choice.by == quorate_state::BY_RESTORE) {
+    if data.has_replaced_data() {
         return ways;
     }
     if data.choice.is_some() {
@@ -44,7 +44,7 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
         };
         ways.push(way(outcome.to_owned(), Act::KeepData(slot.clone())));
     }
-    let may_return_alone = data.waits || data.find_copy_before_restore().is_none();
+    let may_return_alone = data.waits || !data.displaced.iter().any(|left| left.is_from_database_restore());
     // Single volumes are of no use while the others are missing.
     let usable = data.other_copies().filter(|copy| copy.emptied_volumes.is_empty() || !data.waits);
     ways.extend(usable.filter(|copy| may_return_alone && !data.would_wait_in_vain(copy)).map(|copy| {
@@ -108,6 +108,25 @@ fn describe_mark(data: &DataView) -> Option<String> {
 }
 
 impl ClusterView {
+    /// The choices that return a stopped database to its data from before the latest restore. There are none while a restore
+    /// runs, or if no such data are in reach. A member that has yet to put its data aside takes no choice, and starts empty.
+    pub fn list_undoing_choices(&self, name: &ServiceName) -> Vec<Act> {
+        let is_restoring = |data: &DataView| data.choice.as_ref().is_some_and(|it| it.backup.is_some());
+        let can_return = |data: &DataView| data.find_copy_before_restore().is_some_and(|copy| copy.reachable);
+        if self.data_of(name).any(is_restoring) || !self.data_of(name).any(can_return) {
+            return Vec::new();
+        }
+        let choices = self.data_of(name).filter(|data| !data.has_replaced_data()).filter_map(|data| {
+            let slot = data.instance.parse().ok()?;
+            Some(match data.find_copy_before_restore().filter(|copy| self.nodes.contains_key(&copy.node)) {
+                Some(copy) => Act::UseCopy(slot, copy.node.clone(), copy.generation.parse().ok()),
+                // A member that kept the restored data would win the election.
+                None => Act::StartEmpty(slot),
+            })
+        });
+        choices.collect()
+    }
+
     /// A note on the data that accepted losses have left behind, since no alert points to them. Those on a removed node
     /// are beyond reach, so they leave nothing to decide.
     pub fn describe_kept_data(&self) -> Option<String> {

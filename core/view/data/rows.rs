@@ -218,7 +218,8 @@ impl DataRowTracker {
             lost_ms: takeover
                 .filter(|takeover| takeover.replaces == it.home.generation)
                 .and_then(|takeover| takeover.loss),
-            backup_at: replaced.filter(|(generation, _)| *generation == it.home.generation).map(|(_, at)| at),
+            backup_at: state.find_replacing_backup(slot, it.home.generation),
+            restored_again: replaced.is_some_and(|(generation, _)| generation > it.home.generation),
         });
         let is_revert_explained = wait_reason.is_some() && state.copy_count(slot).is_reverted;
         let row = DataView {

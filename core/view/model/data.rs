@@ -115,9 +115,12 @@ pub struct DisplacedView {
     /// After the latest failover to a standby copy: the longest span of writes that the copy lacked, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_ms: Option<Millis>,
-    /// After the latest restore: the time of the backup that took their place.
+    /// After a restore: the time of the backup that took their place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_at: Option<WallMs>,
+    /// True if a backup has replaced later data of the instance since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restored_again: bool,
     /// True if the service's file or an operator has accepted the loss, so that it raises no alert.
     #[serde(default)]
     pub accepted: bool,
@@ -262,6 +265,11 @@ impl DisplacedView {
         self.chosen_by.as_deref() == Some(quorate_state::DisplacedData::BY_RECOVERY)
     }
 
+    /// True if the restore of a database has replaced these data.
+    pub fn is_from_database_restore(&self) -> bool {
+        self.chosen_by.as_deref() == Some(quorate_state::BY_RESTORE)
+    }
+
     /// Such as `started empty, without its data on n1`.
     pub fn describe(&self) -> String {
         if self.ahead {
@@ -277,6 +285,9 @@ impl DisplacedView {
                 self.node
             );
         }
+        if self.is_from_database_restore() {
+            return format!("started on a backup instead of its data on {}", self.node);
+        }
         if self.lost_ms.is_some() {
             return format!(
                 "started on a standby copy, and left {} on {}",
@@ -284,7 +295,12 @@ impl DisplacedView {
                 self.node
             );
         }
-        let how = if self.started_empty { "empty" } else { "on an older copy" };
+        let how = match (self.started_empty, &self.chosen_by) {
+            (true, _) => "empty",
+            // The copy that an operator returns to may have the later writes.
+            (false, Some(_)) => "on another copy",
+            (false, None) => "on an older copy",
+        };
         format!("started {how}, without its data on {}", self.node)
     }
 }
@@ -318,11 +334,14 @@ impl DataView {
 
     /// The copy that the latest restore of a database has replaced. The members can only return to theirs together.
     pub fn find_copy_before_restore(&self) -> Option<&DataCopyView> {
-        let left = self
-            .displaced
-            .iter()
-            .rfind(|left| left.chosen_by.as_deref() == Some(quorate_state::BY_RESTORE))?;
+        let left = self.displaced.iter().rfind(|left| left.is_from_database_restore());
+        let left = left.filter(|left| !left.restored_again && !self.has_replaced_data())?;
         self.other_copies().find(|copy| copy.node == left.node && copy.generation == left.generation)
+    }
+
+    /// True if the member has yet to put aside the data that the restore of its database has replaced.
+    pub fn has_replaced_data(&self) -> bool {
+        self.choice.as_ref().is_some_and(|choice| choice.by == quorate_state::BY_RESTORE)
     }
 
     /// True if choosing this copy would only make an instance wait that has its data now.

@@ -1,14 +1,18 @@
 //! Tests what an operator reads about data: the wait for data, the mark for displaced data, the remedies, and the true
 //! progress of drains.
 
+use quorate_model::asset::ConfigBody;
 use quorate_model::data::{DataFolder, DataMark, MaxLoss};
+use quorate_model::data_backup::{BackupId, BackupNews, DataBackup, WantedBackup};
+use quorate_model::env_file::EnvSyntax;
 use quorate_model::evidence::Evidence;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::ExecutorFact;
 use quorate_model::spec::ExecutorKind;
 use quorate_model::units::MemoryMib;
-use quorate_state::command::DataChange;
+use quorate_state::command::{AssetChange, DataChange};
 use quorate_state::plan_report::{DataFate, describe_contents, format_data_age};
+use quorate_state::{Act, BY_RESTORE};
 
 use super::*;
 use crate::delta::{ViewAssembler, diff_views};
@@ -286,9 +290,7 @@ fn an_instance_that_has_its_data_is_not_offered_an_unreachable_copy() {
     s.runs_with_data("db/0", "n3");
     let mut data = crate::DataView::clone(&s.look(&mut ViewBuilder::default()).data["db/0"]);
     let offers_copy = |data: &crate::DataView| {
-        crate::list_ways_out(data, AT)
-            .iter()
-            .any(|way| matches!(way.command, quorate_state::Act::UseCopy(..)))
+        crate::list_ways_out(data, AT).iter().any(|way| matches!(way.command, Act::UseCopy(..)))
     };
     assert!(offers_copy(&data));
     data.copies[1].reachable = false;
@@ -306,4 +308,97 @@ fn data_that_were_left_on_a_removed_node_get_no_note() {
     assert!(view.describe_kept_data().is_some());
     view.nodes.remove(&id("n2"));
     assert_eq!(view.describe_kept_data(), None);
+}
+
+fn build_backup(at: WallMs) -> DataBackup {
+    DataBackup { id: BackupId(1), at, bytes: 1, generation: older(), other_cluster: None }
+}
+
+fn report_backups(s: &mut Scene, generation: Token, news: BackupNews) {
+    let db = slot("db/0");
+    let repository = s.state.backup_policy(&db).unwrap().repository_of(&db);
+    s.ok(Command::ChangeData(db, DataChange::RecordBackups { generation, repository, news }));
+}
+
+/// Ends the claim of an instance on n2, and starts it there on the chosen data.
+fn start_on(s: &mut Scene, change: DataChange, backup_at: Option<WallMs>) -> Token {
+    let db = slot("db/0");
+    let old = s.state.data_home(&db).unwrap().generation;
+    let base = match &change {
+        DataChange::UseCopy { generation, .. } => Some(*generation),
+        _ => None,
+    };
+    s.ok(Command::ChangeData(db.clone(), change));
+    s.ends("db/0", old);
+    let generation = s.runs("db/0", "n2", InstancePhase::Running, Health::Healthy);
+    if let Some(at) = backup_at {
+        report_backups(s, generation, BackupNews::Restoring(build_backup(at)));
+    }
+    s.ok(Command::ChangeData(db, DataChange::Confirm { generation, base }));
+    generation
+}
+
+/// Restores `db/0` twice. Returns its three generations.
+fn restore_twice(level: FeatureLevel) -> (Scene, [Token; 3]) {
+    let mut s = recording_cluster();
+    s.state.level = level;
+    let bytes = b"RESTIC_PASSWORD=a".to_vec();
+    let body = Arc::new(ConfigBody { bytes, sealed_by: None, env_syntax: EnvSyntax::Literal });
+    let put = AssetChange::PutConfig { body, replaces: None, is_held: false };
+    s.ok(Command::ChangeAsset("backup".parse().unwrap(), put));
+    s.deploy("db", "state: {dir: data, backup: /backups}");
+    let first = s.runs_with_data("db/0", "n2");
+    report_backups(&mut s, first, BackupNews::Listed(vec![build_backup(WallMs(1_000))]));
+    let [second, third] = [1_000, 2_000]
+        .map(|at| start_on(&mut s, DataChange::Restore(WantedBackup::Latest), Some(WallMs(at))));
+    (s, [first, second, third])
+}
+
+#[test]
+fn a_return_protects_the_data_that_it_leaves_behind_once_the_upgrade_is_finished() {
+    for (level, is_protected) in [(FeatureLevel::V0_13, false), (FeatureLevel::V0_14, true)] {
+        let (mut s, [_, second, third]) = restore_twice(level);
+        start_on(&mut s, DataChange::UseCopy { node: id("n2"), generation: second }, None);
+        let mark = DataMark { generation: third, base: None };
+        assert_eq!(s.state.must_keep_data(&id("n2"), &slot("db/0"), mark), is_protected);
+        s.ok(Command::ChangeData(slot("db/0"), DataChange::KeepCurrent));
+        assert!(!s.state.must_keep_data(&id("n2"), &slot("db/0"), mark));
+    }
+}
+
+#[test]
+fn each_folder_that_was_left_behind_is_told_with_what_replaced_it() {
+    let (mut s, [_, second, _]) = restore_twice(FeatureLevel::V0_14);
+    let tell = |s: &Scene| Vec::from_iter(s.view(None).data["db/0"].displaced.iter().map(|it| it.describe()));
+    let told = tell(&s);
+    assert!(
+        told[0] != told[1] && told.iter().all(|it| it.starts_with("started on the backup of")),
+        "{told:?}"
+    );
+    start_on(&mut s, DataChange::UseCopy { node: id("n2"), generation: second }, None);
+    assert_eq!(tell(&s), [told[0].as_str(), "started on another copy, without its data on n2"]);
+}
+
+#[test]
+fn the_undoing_of_a_restore_names_only_copies_from_before_the_latest_and_no_member_that_would_refuse() {
+    let (s, [_, second, _]) = restore_twice(FeatureLevel::V0_14);
+    let mut view = s.view(None);
+    let mut restored = crate::DataView::clone(&view.data["db/0"]);
+    restored.copies.iter_mut().for_each(|copy| copy.missing = false);
+    restored.displaced.iter_mut().for_each(|left| left.chosen_by = Some(BY_RESTORE.to_owned()));
+    let mut only_earlier = crate::DataView { instance: "db/1".to_owned(), ..restored.clone() };
+    only_earlier.displaced.pop();
+    let by = BY_RESTORE.to_owned();
+    let choice = Some(crate::DataChoiceView { node: None, generation: None, by, backup: None });
+    let late = crate::DataView { instance: "db/2".to_owned(), choice, ..only_earlier.clone() };
+    for row in [restored, only_earlier, late] {
+        view.data.insert(row.instance.clone(), Arc::new(row));
+    }
+    let name = slot("db/0").service;
+    assert_eq!(
+        view.list_undoing_choices(&name),
+        [Act::UseCopy(slot("db/0"), id("n2"), Some(second)), Act::StartEmpty(slot("db/1"))]
+    );
+    Arc::make_mut(view.data.get_mut("db/0").unwrap()).displaced.pop();
+    assert!(view.list_undoing_choices(&name).is_empty(), "the latest restore is undone");
 }

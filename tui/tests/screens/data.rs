@@ -43,6 +43,7 @@ pub fn displaced() -> ClusterView {
         chosen_by: None,
         lost_ms: None,
         backup_at: None,
+        restored_again: false,
         accepted: false,
     };
     let data = DataView {

@@ -120,8 +120,11 @@ fn an_operator_takes_an_older_copy_and_later_returns_to_the_displaced_data() {
     world.reboot("n3");
     world.settle();
     assert_eq!(world.at("db/0"), "n2", "the return of the node decides nothing");
+    world.state.level = FeatureLevel::V0_14;
+    let meanwhile = generation(&world);
     decide(&mut world, DataChange::UseCopy { node: node("n3"), generation: newest });
-    assert_eq!((world.at("db/0"), data(&world).displaced.len()), ("n3".to_owned(), 0));
+    let left = Vec::from_iter(data(&world).displaced.iter().map(|left| left.home.generation));
+    assert_eq!((world.at("db/0"), left), ("n3".to_owned(), vec![meanwhile]));
     assert!(!world.state.must_keep_data(&node("n1"), &slot("db/0"), standby));
 }
 
