@@ -147,13 +147,13 @@ impl<'a> MemberSet<'a> {
     pub fn advise_forced_promotion(&self) -> Option<Advice> {
         let best = self.find_furthest().filter(|_| self.record.holder.is_none() && self.risks_loss())?;
         if self.choose_with_loss(&SwitchRequest { to: None, accepts_loss: true }).is_some() {
-            let force = Act::ForcePrimary(self.name.clone());
-            return Some(advise!("you accept that acknowledged writes may be lost: {force}", force = force));
+            let act = Act::ForcePrimary(self.name.clone());
+            return Some(advise!("you accept that acknowledged writes may be lost: {force}", force = act));
         }
         // An empty primary would erase the data of a member that has yet to answer.
         self.check_all_answered().ok()?;
-        let force = Act::PromoteEmpty(self.name.clone(), best.node?.clone());
-        Some(advise!("you accept that all data are lost, because no member has any: {force}", force = force))
+        let act = Act::PromoteEmpty(self.name.clone(), best.node?.clone());
+        Some(advise!("you accept that all data are lost, because no member has any: {force}", force = act))
     }
 
     /// True if a primary has served, or if the members have data from before State knew the service.
