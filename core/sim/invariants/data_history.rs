@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::data::{MaxLoss, UNMARKED};
 use quorate_model::ids::{SlotId, Token};
+use quorate_model::level::FeatureLevel;
 use quorate_model::units::Millis;
 use quorate_state::command::{Command, DataChange, ExistingData};
 use quorate_state::event::Event;
@@ -195,16 +196,16 @@ impl DataHistory {
                 {
                     history.restores.insert(pending.generation);
                 }
-                // Choosing data that the slot had left behind settles the matter: what it wrote since is given up.
                 let chosen = data.choice.as_ref().and_then(|choice| choice.copy.clone());
                 let mut left = data.displaced.iter().map(|displaced| &displaced.home);
                 // A front orders its certificates again, so nobody is asked about those that a failover leaves behind.
                 let is_front =
                     state.services.get(&slot.service).is_some_and(|service| service.spec.front.is_some());
                 let is_replaceable = is_front && may_lose && data.choice.is_none();
-                if is_replaceable
-                    || left.any(|home| chosen == Some((home.node.clone(), home.marked_generation())))
-                {
+                let is_return =
+                    left.any(|home| chosen == Some((home.node.clone(), home.marked_generation())));
+                // Below level 16, a return to data that were left behind gives up what was written since.
+                if is_replaceable || (is_return && state.level < FeatureLevel::V0_14) {
                     history.given_up.insert(pending.generation);
                 }
             }
