@@ -205,9 +205,22 @@ impl DataSteps<'_> {
             }
             StepSource::Copy { node, generation, taken_at } => {
                 let (generation, extent) = self.locate_copy(node, *generation, *taken_at);
-                self.find_copy_history(generation, extent)
+                match self.find_unused_restore(generation) {
+                    Some(backup) => self.find_backup_history(backup),
+                    None => self.find_copy_history(generation, extent),
+                }
             }
         })
+    }
+
+    /// The backup in the folder of a restore that was withdrawn just before its start. Such a folder has a new generation,
+    /// but nothing has run on it.
+    fn find_unused_restore(&self, generation: Token) -> Option<&DataBackup> {
+        let data = self.state.data.get(self.slot)?;
+        let homes = data.home.iter().chain(data.displaced.iter().map(|left| &left.home));
+        let mut used = self.periods().iter().map(|it| it.generation).chain(homes.map(|it| it.generation));
+        let backup = self.state.find_restored_backup(&self.state.name_step_record(self.slot), generation);
+        backup.filter(|_| used.all(|known| known != generation))
     }
 
     fn find_backup(&self, wanted: WantedBackup) -> Option<&DataBackup> {

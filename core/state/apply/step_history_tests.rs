@@ -374,6 +374,25 @@ fn an_empty_start_lacks_every_step_and_no_release_fits() {
 }
 
 #[test]
+fn the_folder_of_a_withdrawn_restore_has_the_steps_of_its_backup() {
+    let mut shop = Shop::new("shop-db", STACK);
+    shop.back_up();
+    shop.release(2);
+    let newest = shop.generation();
+    shop.change(DataChange::Restore(WantedBackup::Id(BackupId(1))));
+    for claim in shop.cluster.claims(STACK) {
+        shop.cluster.stop(STACK, claim.token);
+        shop.cluster.acknowledge(STACK, claim.token);
+    }
+    let withdrawn = shop.cluster.grant(STACK, "n1");
+    shop.report(withdrawn, BackupNews::Restoring(shop.backups[0].clone()));
+    shop.change(DataChange::KeepCurrent);
+    shop.start_on("n1", Some(newest), None);
+    assert_eq!(shop.judge(), None);
+    assert_eq!(shop.use_copy("n1", withdrawn), LACKS_STEP);
+}
+
+#[test]
 fn a_chosen_standby_copy_has_the_steps_from_before_it_was_taken() {
     for (is_late, expected) in [(false, LACKS_STEP), (true, None)] {
         let mut shop = Shop::new("shop-db", STACK);
