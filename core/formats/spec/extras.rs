@@ -92,4 +92,7 @@ spec_extras! {
     route: spec::RoutePolicy = route, V0_13;
     one_off_of: Option<ServiceName> = origin.one_off_of, V0_13;
     role: Option<spec::ServiceRole> = recorded_role, V0_14;
+    project_database: Option<Box<quorate_model::project_database::ProjectDatabase>> = project_database, V0_14;
+    before_release: quorate_model::project_database::BeforeRelease = before_release, V0_14;
+    uses_database: Option<GroupName> = uses_database, V0_14;
 }

@@ -76,7 +76,7 @@ impl ServiceChange<'_> {
         // The first line is judged by other functions. The cluster fills in the image's pin, and what a file leaves out.
         compare! {
             ServiceSpec, old, new;
-            free: recorded_role name group workload container assets state stack relations health
+            free: project_database before_release uses_database recorded_role name group workload container assets state stack relations health
                 image_pin runbook stop restart update starts_first overlaps;
             fixed:
                 labels "labels",

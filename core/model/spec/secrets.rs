@@ -41,7 +41,7 @@ macro_rules! visibility {
 visibility! {
     ServiceSpec {
         shown: name group labels runbook recorded_role image_pin replicas exclusive priority keep_on_isolation patience starts_first overlaps
-            origin run listen stack;
+            origin run listen stack project_database before_release uses_database;
         filtered: workload container ports addresses assets hooks state job primary database resources placement
             relations health stop restart update machine front route
     }

@@ -23,6 +23,7 @@ use crate::document::{
 use crate::front::FrontSpec;
 use crate::ids::{AssetName, GroupName, ServiceName, Token};
 use crate::image::ImagePin;
+use crate::project_database::{BeforeRelease, ProjectDatabase};
 use crate::stack_volumes::VolumeLedger;
 use crate::units::Millis;
 
@@ -64,6 +65,12 @@ pub struct ServiceSpec {
     pub state: StatePolicy,
     /// Set if the service runs no program, and owns the volumes of a stack.
     pub stack: Option<Arc<StackSpec>>,
+    /// Set on the owner of a stack whose project has a database of its own.
+    pub project_database: Option<Box<ProjectDatabase>>,
+    /// Set on the owner of a stack.
+    pub before_release: BeforeRelease,
+    /// The project whose database this container uses. It gets the address and the password at its start.
+    pub uses_database: Option<GroupName>,
 
     /// Set if the service is a job.
     pub job: Option<Arc<JobPolicy>>,
@@ -142,6 +149,9 @@ impl ServiceSpec {
             labels: BTreeMap::new(),
             runbook: None,
             recorded_role: None,
+            project_database: None,
+            before_release: BeforeRelease::Nothing,
+            uses_database: None,
             workload,
             container: None,
             machine: None,
@@ -192,6 +202,7 @@ impl ServiceSpec {
             hooks: self.hooks.clone(),
             // A machine of an earlier release gets its state folder while it runs.
             state: if self.is_machine() { StatePolicy::default() } else { self.state.instance_part() },
+            uses_database: self.uses_database.clone(),
             job: self.job.clone(),
             primary: self.primary.as_deref().map(PrimaryPolicy::instance_part),
             database: self.database.as_ref().map(|database| Box::new(database.instance_part())),
