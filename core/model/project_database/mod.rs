@@ -4,6 +4,7 @@
 //! Its files stay with the server, which replicates them. [`orders`] has what the cluster asks of that server.
 
 pub mod orders;
+pub mod roles;
 
 use std::collections::BTreeSet;
 use std::fmt;
