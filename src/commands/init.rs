@@ -57,6 +57,7 @@ pub(super) struct NewNodeArgs {
   sudo quorate init               also starts the node at every boot
   sudo quorate init --interface eth1 --name n1
   sudo quorate init --label zone=a --allow-exec admin
+  sudo quorate init --backup /mnt/backup --env-file backup.env
   sudo quorate init --restore /mnt/backup --env-file backup.env
 
 On a host that has a node, this applies the options to that node and prints a new join command.")]
@@ -253,7 +254,9 @@ pub(super) fn init_cluster(args: &InitArgs, global: &GlobalArgs) -> Result<(), A
     let running = find_running_node(&dir).map_err(|error| unreadable_dir_error(&error))?;
     let is_new = !is_node_dir(&dir);
     let host = args.node.choose_host(find_private_address).map_err(|error| ApiError::from_error(&error))?;
-    let rebuild = args.rebuild.restore_into(global, &dir, |dir| {
+    let secret = args.rebuild.read_secret()?;
+    let backup = args.rebuild.check_backup(secret.as_ref())?;
+    let rebuild = args.rebuild.restore_into(global, &dir, secret.as_ref(), |dir| {
         let file = args.node.new_node(host, None).ensure_config_file(dir)?;
         if !args.node.settings.is_empty() {
             args.node.settings.write_into(&file)?;
@@ -274,7 +277,10 @@ pub(super) fn init_cluster(args: &InitArgs, global: &GlobalArgs) -> Result<(), A
     })()
     .map_err(|error| ApiError::from_error(&error))?;
     let installed = args.node.install(global, &dir, started, running.as_ref())?;
-    args.rebuild.renew_secret(&dir);
+    args.rebuild.renew_secret(&dir, secret.as_ref());
+    if let Some(backup) = backup {
+        backup.switch_on(&dir)?;
+    }
     let token = make_join_token(|| own_client(global, &dir), &installed.node)?;
     explain_address(global.output, &dir);
     tell_how_to_join(global, &dir, &installed, token, rebuild)

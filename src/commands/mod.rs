@@ -14,6 +14,7 @@ mod help_examples;
 mod host_lacks;
 mod host_names;
 mod init;
+mod init_backups;
 mod init_token;
 mod install;
 mod local_cockpit;

@@ -1,19 +1,17 @@
 //! `init --restore`: makes this host the first node of a cluster that has lost all its hosts.
 
 use std::fs::DirBuilder;
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use quorate_cli::GlobalArgs;
 use quorate_cli::output_format::{OutputFormat, print, print_json, print_note};
 use quorate_cli::snapshots::unchanged_error;
 use quorate_cli::table::format_time;
 use quorate_host::local_discovery::is_node_dir;
 use quorate_host::system;
-use quorate_model::env_file::{EnvSyntax, Variables};
 use quorate_model::spec::{BACKUP_SECRET, parse_repository};
 use quorate_model::text::clean_line;
 use quorate_node::read_config;
@@ -28,20 +26,23 @@ use rustix::fs::Mode;
 use rustix::process::umask;
 use serde_json::{Value, json};
 
+use crate::commands::init_backups::{BackupChoice, BackupSecret};
 use crate::commands::rebuild_report::{count_other_hosts, describe_rebuild};
 use crate::commands::recovery::format_way_back;
 use crate::commands::snapshot_contents::describe_access;
 
-const MAX_ENV_FILE_BYTES: u64 = 64 << 10;
-
-/// The options of `quorate init` for a rebuild.
+/// The options of `quorate init` that concern a repository of backups.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct RebuildArgs {
+    /// Back up all data and the cluster itself to this repository; sets backup.repository
+    #[arg(long, value_name = "REPOSITORY", group = "repository", requires = "env_file")]
+    #[arg(conflicts_with_all = ["snapshot", "drill", "confirm"])]
+    backup: Option<String>,
     /// Rebuild a cluster that has lost all its hosts from its backup.repository
-    #[arg(long, value_name = "REPOSITORY", requires = "env_file")]
+    #[arg(long, value_name = "REPOSITORY", group = "repository", requires = "env_file")]
     restore: Option<String>,
-    /// The file with the repository's password and keys
-    #[arg(long, value_name = "FILE", requires = "restore")]
+    /// The file with the repository's password and keys; - reads the standard input
+    #[arg(long, value_name = "FILE", requires = "repository")]
     env_file: Option<PathBuf>,
     /// Restore this snapshot of the cluster [default: the newest]
     #[arg(long, value_name = "ID", requires = "restore")]
@@ -59,15 +60,27 @@ impl RebuildArgs {
         self.restore.is_some()
     }
 
+    pub(super) fn read_secret(&self) -> Result<Option<BackupSecret>, ApiError> {
+        self.env_file.as_deref().map(BackupSecret::read).transpose()
+    }
+
+    pub(super) fn check_backup<'a>(
+        &self,
+        secret: Option<&'a BackupSecret>,
+    ) -> Result<Option<BackupChoice<'a>>, ApiError> {
+        self.backup.as_ref().zip(secret).map(|(place, secret)| BackupChoice::check(place, secret)).transpose()
+    }
+
     /// With `--restore`, fills the data directory of a new node. `write_config` makes the node's file in a folder and returns
     /// its path. Returns what `-o json` says about the rebuild. A dry run only prints that, and leaves `dir` alone.
     pub(super) fn restore_into(
         &self,
         global: &GlobalArgs,
         dir: &Path,
+        secret: Option<&BackupSecret>,
         write_config: impl FnOnce(&Path) -> anyhow::Result<PathBuf>,
     ) -> Result<Option<Value>, ApiError> {
-        let Some((place, env_file)) = self.restore.as_ref().zip(self.env_file.as_ref()) else {
+        let Some((place, BackupSecret { variables, .. })) = self.restore.as_ref().zip(secret) else {
             return Ok(None);
         };
         let place = parse_repository(place).map_err(|why| {
@@ -80,9 +93,6 @@ impl RebuildArgs {
             ));
         }
         let unchanged = |error: anyhow::Error| unchanged_error(&error);
-        let variables = read_variables(env_file)
-            .with_context(|| format!("cannot read {}", env_file.display()))
-            .map_err(unchanged)?;
         let trial = global.dry_run.then(TrialFolder::create).transpose().map_err(unchanged)?;
         let dir = trial.as_ref().map_or(dir, |folder| &folder.0);
         let config = write_config(dir).and_then(|file| read_config(&file)).map_err(unchanged)?;
@@ -93,7 +103,7 @@ impl RebuildArgs {
         let access = RestoredAccess::choose(&snapshot, AccessChoice::default()).map_err(unchanged)?;
         let header = snapshot.header.clone();
         let state = snapshot.state.without_hosts(&place, self.drill, system::wall_now());
-        let backups = find_first_backups(&state, &variables, dir).map_err(unchanged)?;
+        let backups = find_first_backups(&state, variables, dir).map_err(unchanged)?;
         let way_back = plan_rebuild(&snapshot.state, &state, &backups);
         let report = describe_rebuild(&snapshot.state, &state, &config);
         let text = format!(
@@ -160,9 +170,9 @@ impl RebuildArgs {
     }
 
     /// Gives the running node the file as its secret, because the keys of lost hosts are often replaced.
-    pub(super) fn renew_secret(&self, dir: &Path) {
-        let Some(file) = &self.env_file else { return };
-        if let Err(error) = put_secret(dir, file) {
+    pub(super) fn renew_secret(&self, dir: &Path, secret: Option<&BackupSecret>) {
+        let Some(secret) = secret.filter(|_| self.is_asked()) else { return };
+        if let Err(error) = secret.store(dir) {
             print_note(&format!(
                 "warning: the secret {BACKUP_SECRET} stays as the snapshot has it: {error:#}"
             ));
@@ -190,29 +200,4 @@ impl Drop for TrialFolder {
     fn drop(&mut self) {
         let _holds_no_secret = std::fs::remove_dir_all(&self.0);
     }
-}
-
-fn put_secret(dir: &Path, file: &Path) -> anyhow::Result<()> {
-    // A pipe has been read to its end by now.
-    ensure!(file.is_file(), "{} cannot be read again", file.display());
-    let mut command = Command::new(std::env::current_exe()?);
-    // The caller's variables may name another cluster.
-    command.env_clear().arg("--data-dir").arg(dir).args([
-        "config",
-        "put",
-        BACKUP_SECRET,
-        "--secret",
-        "-f",
-        "-",
-    ]);
-    let output = command.stdin(std::fs::File::open(file)?).output()?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
-    Ok(())
-}
-
-fn read_variables(file: &Path) -> anyhow::Result<Variables> {
-    let mut bytes = Vec::new();
-    std::fs::File::open(file)?.take(MAX_ENV_FILE_BYTES + 1).read_to_end(&mut bytes)?;
-    ensure!(bytes.len() as u64 <= MAX_ENV_FILE_BYTES, "it is larger than {MAX_ENV_FILE_BYTES} bytes");
-    EnvSyntax::Dotenv.parse(&bytes).map_err(anyhow::Error::msg)
 }
