@@ -68,6 +68,7 @@ impl crate::ChooseDataRequest {
     pub const BACK_UP: &str = "back_up";
     /// The `action` that erases an unused volume of a stack.
     pub const ACCEPT_STEPS: &str = "accept_steps";
+    pub const USE_DATABASE: &str = "use_database";
     pub const ERASE_VOLUME: &str = "erase_volume";
 }
 

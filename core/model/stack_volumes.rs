@@ -239,6 +239,20 @@ pub struct RestoreScope {
     pub until: Option<WallMs>,
 }
 
+impl RestoreScope {
+    /// Stands for the project's database among the volumes. No volume and no folder can have this name.
+    pub const DATABASE: &'static str = "the database";
+
+    pub fn names_database(&self) -> bool {
+        self.volumes.contains(Self::DATABASE)
+    }
+
+    /// True if the restore replaces the project's database, provided that it has one.
+    pub fn includes_database(&self) -> bool {
+        self.volumes.is_empty() || self.names_database()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

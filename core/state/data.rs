@@ -182,6 +182,7 @@ impl State {
         }
         match data.home.as_ref().filter(|home| home.generation == claim.token) {
             Some(_) if self.copy_count(slot).is_reverted => DataReadiness::Superseded,
+            Some(_) if self.find_wanted_database(slot).is_some() => DataReadiness::Superseded,
             Some(home) if home.is_marked => DataReadiness::Confirmed,
             Some(_) => DataReadiness::Unchecked,
             None => DataReadiness::Superseded,

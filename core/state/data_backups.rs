@@ -124,7 +124,7 @@ impl State {
     /// not run since the last one: further backups would be the same, and would only push the older ones out.
     pub fn find_backup_time(&self, slot: &SlotId) -> Option<WallMs> {
         let policy = self.backup_policy(slot).filter(|policy| !policy.read_only)?;
-        if self.is_stopped_database(&slot.service) {
+        if self.is_stopped_database(&slot.service) || self.is_database_unsettled(slot) {
             return None;
         }
         let Some(record) = self.find_backups(slot) else { return Some(WallMs(0)) };

@@ -27,6 +27,7 @@ mod data;
 mod data_backups;
 mod data_writers;
 mod database_backups;
+mod database_versions;
 mod delegated;
 mod deploy_turns;
 mod fault_tolerance;
@@ -106,6 +107,7 @@ pub use data::DataReadiness;
 pub use data_backups::{BackupMoments, BackupNeed};
 pub use data_writers::RivalWriter;
 pub use database_backups::BY_RESTORE;
+pub use database_versions::{CopyDatabase, DatabaseNeed};
 pub use delegated::delegated_name;
 pub use deploy_turns::{DeployTurnVerdict, ReleaseAhead};
 pub use file_canary::FileTurn;
@@ -143,6 +145,9 @@ pub use records::cluster_backup::{ClusterBackup, RebuildRecord};
 pub use records::data::{
     DataChoice, DataHome, DisplacedData, PendingData, ReducedCopy, RestoreRequest, RestoreStage, SlotBackups,
     SlotData, SlotRestore, SlotStandbys, StandbyTakeover,
+};
+pub use records::database_versions::{
+    DatabaseExchange, DatabaseLoad, DatabasePeriod, DatabaseVersions, ReplacedDatabase,
 };
 pub use records::delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot};
 pub use records::deleted_services::{FormerService, PurgeRecord};
@@ -305,6 +310,8 @@ pub struct State {
     pub step_histories: RecordTable<SlotId, SlotSteps>,
     /// The volumes of each stack, by the service that owns them.
     pub stacks: RecordTable<ServiceName, StackRecord>,
+    /// The versions of each project's database, by the service that owns the stack's volumes.
+    pub database_versions: RecordTable<ServiceName, DatabaseVersions>,
     /// Orders to erase the data of deleted services, by service.
     pub purges: RecordTable<ServiceName, PurgeRecord>,
     /// The services that were deleted while a node had rules for operators.

@@ -50,6 +50,11 @@ impl State {
         for data in self.data.changed_keys(&earlier.data).filter_map(|slot| self.data.get(slot)) {
             nodes.extend(data.nodes().cloned());
         }
+        for owner in self.database_versions.changed_keys(&earlier.database_versions) {
+            nodes.extend(
+                self.data.get(&owner.first_slot()).into_iter().flat_map(|data| data.nodes()).cloned(),
+            );
+        }
         for slot in self.copy_trust.changed_keys(&earlier.copy_trust) {
             nodes.extend(self.standby_nodes(slot).iter().chain(self.find_data_node(slot)).cloned());
         }
@@ -178,6 +183,7 @@ impl PartSource {
             restore_requests: whole.restore_requests.select(with_members.iter().copied()),
             restores: whole.restores.select(with_members.iter().copied()),
             data_backups: whole.data_backups.select(with_members.iter().copied()),
+            database_versions: whole.database_versions.select(stacks.keys()),
             stacks,
             backup_requests: whole.backup_requests.select(with_members.iter().copied()),
             ports: whole.ports.select(slots.iter().copied()),

@@ -74,6 +74,8 @@ pub struct PartUpdate {
     restores: RowChanges<SlotId, super::SlotRestore>,
     #[serde(deserialize_with = "deserialize_trailing")]
     copy_histories: RowChanges<SlotId, super::CopyHistory>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    database_versions: RowChanges<ServiceName, super::DatabaseVersions>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -131,6 +133,7 @@ impl PartUpdate {
             data_backups: part.data_backups.changes_since(&sent.data_backups),
             runs: part.runs.changes_since(&sent.runs),
             stacks: part.stacks.changes_since(&sent.stacks),
+            database_versions: part.database_versions.changes_since(&sent.database_versions),
             backup_requests: part.backup_requests.changes_since(&sent.backup_requests),
             cluster_backup: (part.cluster_backup != sent.cluster_backup).then(|| part.cluster_backup.clone()),
             rebuild: part.rebuild.clone().filter(|_| part.rebuild != sent.rebuild),
@@ -170,6 +173,7 @@ impl PartUpdate {
         part.patience.apply_changes(self.patience);
         part.data.apply_changes(self.data);
         part.stacks.apply_changes(self.stacks);
+        part.database_versions.apply_changes(self.database_versions);
         part.backup_requests.apply_changes(self.backup_requests);
         part.copy_trust.apply_changes(self.copy_trust);
         part.copy_histories.apply_changes(self.copy_histories);

@@ -18,6 +18,8 @@ pub struct FoundBackup {
     pub lacking_folders: Vec<String>,
     /// The steps that have run on it, if its tags say that.
     pub steps: Option<StepHistory>,
+    /// The size of the project's database in it, if the restore brings that back.
+    pub database_bytes: Option<u64>,
 }
 
 impl FoundBackup {

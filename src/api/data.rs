@@ -8,7 +8,7 @@ use quorate_model::units::WallMs;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ChooseDataRequest, DeployServiceRequest, SwitchOverServiceRequest};
 use quorate_state::State;
-use quorate_state::command::{Command, DataChange, ExistingData};
+use quorate_state::command::{Command, DataChange, DatabaseChange, ExistingData};
 use quorate_view::{ClusterView, PrimaryPhase};
 
 use crate::lookup::find_slot_or_stack;
@@ -20,9 +20,10 @@ const KEEP_CURRENT: &str = ChooseDataRequest::KEEP_CURRENT;
 const BACK_UP: &str = ChooseDataRequest::BACK_UP;
 const ERASE_VOLUME: &str = ChooseDataRequest::ERASE_VOLUME;
 const ACCEPT_STEPS: &str = ChooseDataRequest::ACCEPT_STEPS;
+const USE_DATABASE: &str = ChooseDataRequest::USE_DATABASE;
 /// The values of a request's `action`.
-pub(super) const ACTIONS: [&str; 7] =
-    [USE_COPY, START_EMPTY, KEEP_CURRENT, RESTORE, BACK_UP, ERASE_VOLUME, ACCEPT_STEPS];
+pub(super) const ACTIONS: [&str; 8] =
+    [USE_COPY, START_EMPTY, KEEP_CURRENT, RESTORE, BACK_UP, ERASE_VOLUME, ACCEPT_STEPS, USE_DATABASE];
 
 pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result<Command, ApiError> {
     let ChooseDataRequest {
@@ -64,6 +65,10 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
         }
         BACK_UP => DataChange::RequestBackup,
         ACCEPT_STEPS => DataChange::AcceptSteps,
+        USE_DATABASE => match generation.parse() {
+            Ok(version) => DataChange::ChangeDatabase(DatabaseChange::Use(version)),
+            Err(why) => return usage_error(why, "take the version from the list of replaced databases"),
+        },
         ERASE_VOLUME => match Vec::from_iter(&scope.volumes)[..] {
             [name] => DataChange::EraseVolume(name.clone()),
             _ => {
@@ -99,7 +104,7 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
         _ => {
             return usage_error(
                 format!("{action:?} is no action"),
-                "use use_copy, restore, empty, keep, back_up, erase_volume or accept_steps",
+                "use use_copy, restore, empty, keep, back_up, erase_volume, accept_steps or use_database",
             );
         }
     };

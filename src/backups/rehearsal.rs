@@ -102,6 +102,7 @@ fn describe_chosen(
         moment,
         lacking_folders: Vec::new(),
         steps: first.entry.steps.clone(),
+        database_bytes: None,
     })
 }
 

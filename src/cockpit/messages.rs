@@ -3,7 +3,7 @@
 use quorate_model::units::WallMs;
 use quorate_proto::error::ApiError;
 use quorate_proto::{ChooseDataRequest, GetPastRequest, GetTrendsRequest, ViewChange};
-use quorate_state::command::DataChange;
+use quorate_state::command::{DataChange, DatabaseChange};
 use quorate_trends::{TrendQuery, TrendSpan, Trends};
 use quorate_view::delta::{ItemError, ViewAssembler};
 use quorate_view::{ClusterView, HistoryStep};
@@ -87,6 +87,10 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
             request.until_ms = scope.until.unwrap_or_default().0;
             ChooseDataRequest::RESTORE
         }
+        DataChange::ChangeDatabase(DatabaseChange::Use(version)) => {
+            request.generation = version.to_string();
+            ChooseDataRequest::USE_DATABASE
+        }
         DataChange::RequestBackup => ChooseDataRequest::BACK_UP,
         DataChange::AcceptSteps => ChooseDataRequest::ACCEPT_STEPS,
         DataChange::EraseVolume(name) => {
@@ -102,6 +106,7 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
         | DataChange::DropEmptied { .. }
         | DataChange::KeepEmptied { .. }
         | DataChange::LeaveFolders { .. }
+        | DataChange::ChangeDatabase(_)
         | DataChange::GiveUpCopy { .. }
         | DataChange::RecordBackups { .. }
         | DataChange::Discover { .. }

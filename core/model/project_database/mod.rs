@@ -107,6 +107,28 @@ pub enum DatabaseVersion {
     Restored(Token),
 }
 
+impl fmt::Display for DatabaseVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::First => f.pad("first"),
+            Self::Restored(token) => token.fmt(f),
+        }
+    }
+}
+
+impl FromStr for DatabaseVersion {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "first" {
+            return Ok(Self::First);
+        }
+        text.parse()
+            .map(Self::Restored)
+            .map_err(|_| format!("{text:.70?} is neither first nor a version such as 1.204"))
+    }
+}
+
 /// A role has one password, so a rotation alternates between two logins that both act as the database's owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum DatabaseLogin {

@@ -49,6 +49,9 @@ fn explain_outdated_claim(state: &State, slot: &SlotId, claim: &Claim) -> Option
         if state.find_reverted_home(slot).is_some_and(|home| home.generation == claim.token) {
             return Some("its data went back to an earlier state".to_owned());
         }
+        if state.find_wanted_database(slot).is_some() {
+            return Some("its database is exchanged".to_owned());
+        }
         return Some(format!("the data that it was to use are no longer those of {slot}"));
     }
     let choice = data.choice.as_ref().filter(|choice| claim.token <= choice.token)?;

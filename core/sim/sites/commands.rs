@@ -127,7 +127,8 @@ impl OperatorCommand {
 
     fn of_data_change(change: &DataChange) -> Option<Self> {
         Some(match change {
-            DataChange::UseCopy { .. } => Self::UseCopy,
+            DataChange::UseCopy { .. }
+            | DataChange::ChangeDatabase(quorate_state::command::DatabaseChange::Use(_)) => Self::UseCopy,
             DataChange::StartEmpty => Self::StartEmpty,
             DataChange::KeepCurrent | DataChange::AcceptSteps => Self::KeepData,
             DataChange::Restore(_)
@@ -155,6 +156,7 @@ impl OperatorCommand {
             | DataChange::DropEmptied { .. }
             | DataChange::KeepEmptied { .. }
             | DataChange::LeaveFolders { .. }
+            | DataChange::ChangeDatabase(_)
             | DataChange::GiveUpCopy { .. }
             | DataChange::RecordVolumes { .. } => return None,
         })

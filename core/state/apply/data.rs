@@ -185,7 +185,8 @@ impl EntryApplier<'_> {
                 self.emit_data_note(slot, Severity::Notice, format!("the restore of {slot} is withdrawn"));
                 Ok(Reply::Accepted)
             }
-            DataChange::KeepCurrent => self.keep_data_with_steps(slot),
+            DataChange::KeepCurrent => self.keep_data_and_database(slot),
+            DataChange::ChangeDatabase(change) => self.change_database_versions(slot, change),
             DataChange::Confirm { generation, base } => self.confirm_data(slot, *generation, *base),
             DataChange::Discover { node, generation } => self.discover_data(slot, node, *generation),
             DataChange::Displace { node, generation } => self.displace_data(slot, node, *generation),
@@ -245,6 +246,7 @@ impl EntryApplier<'_> {
             Some((node, generation)) => {
                 self.require_node(node)?;
                 self.check_reduced_copy(slot, node, *generation)?;
+                self.check_copy_database(slot, node, *generation)?;
                 let is_newest =
                     |home: &DataHome| home.node == *node && home.marked_generation() == *generation;
                 if data.home.as_ref().is_some_and(is_newest) {
@@ -351,6 +353,7 @@ impl EntryApplier<'_> {
         self.end_count(slot, self.state.data_home(slot).is_some_and(|home| !holds(home)));
         self.restart_copy_count(slot, &pending.node, takes_standby_copy);
         self.follow_steps(slot, &pending, base);
+        self.confirm_database(slot, generation);
         let takeover = self.settle_takeover(slot, &pending);
         self.resume_backups(slot, generation);
         self.state.lost_data.remove(slot);
@@ -491,6 +494,7 @@ impl EntryApplier<'_> {
 
     pub(super) fn record_found_data(&mut self, slot: &SlotId, node: &NodeId, generation: Token) {
         self.end_count_before(slot, generation);
+        self.find_exchange_done(slot, generation);
         self.restart_copy_count(slot, node, false);
         // A member with a generation from after the restore of its database has put its earlier data aside already.
         self.update_data(slot, |data| {

@@ -19,6 +19,9 @@ mod data_moves;
 #[cfg(test)]
 mod database_backup_tests;
 mod database_backups;
+#[cfg(test)]
+mod database_version_tests;
+mod database_versions;
 mod delegation;
 mod earlier_values;
 mod exec_role;

@@ -51,6 +51,7 @@ impl State {
             data_backups: RecordTable::new(),
             backup_moments: RecordTable::new(),
             restores: RecordTable::new(),
+            database_versions: RecordTable::new(),
             lone_restores: RecordTable::new(),
             backup_requests: RecordTable::new(),
             runs: self.runs.select(self.runs.keys().filter(|slot| self.finished_run(slot).is_some())),

@@ -98,6 +98,7 @@ impl EntryApplier<'_> {
         self.emit_event(Event::Recovered { what, epoch, last, reason });
         self.keep_leaving_survivors(&survivors);
         self.recover_data();
+        self.recover_database_versions();
         self.lapse_with_recovery();
         self.recover_primaries();
         self.recover_jobs();

@@ -307,8 +307,15 @@ impl EntryApplier<'_> {
         self.require_stack(owner)?;
         self.require_backups(slot)?;
         let folders = self.state.list_folders_to_restore(slot, scope);
-        let mut volumes =
-            scope.volumes.iter().filter(|name| !folders.iter().any(|folder| folder.is_called(name)));
+        if scope.names_database() && self.state.find_stack_database(slot).is_none() {
+            return Err(refused(
+                format!("{} has no database of its own", owner.stack_name()),
+                "restore without --database",
+            ));
+        }
+        let mut volumes = scope.volumes.iter().filter(|name| {
+            *name != RestoreScope::DATABASE && !folders.iter().any(|folder| folder.is_called(name))
+        });
         volumes.try_for_each(|volume| self.require_volume(owner, volume))?;
         let has_data = self.state.has_data_in_place(slot);
         let reply = if has_data && self.require_data(slot)?.choice.is_none() {
@@ -383,6 +390,7 @@ impl EntryApplier<'_> {
         };
         for owner in Vec::from_iter(state.stacks.keys().filter(is_over).cloned()) {
             self.state.stacks.remove(&owner);
+            self.state.database_versions.remove(&owner);
         }
     }
 }

@@ -3,6 +3,8 @@
 use quorate_model::data_backup::{BackupId, BackupNews, WantedBackup};
 use quorate_model::ids::{NodeId, Revision, SlotId, Token};
 use quorate_model::level::FeatureLevel;
+use quorate_model::project_database::DatabaseVersion;
+use quorate_model::project_database::orders::DatabaseFacts;
 use quorate_model::stack_volumes::{FoundVolumes, RestoreScope};
 use serde::{Deserialize, Serialize};
 
@@ -87,6 +89,20 @@ pub enum DataChange {
     DropEmptied { node: NodeId, volumes: std::collections::BTreeSet<String>, why: String },
     /// The numbers of the slot's standby copies have been compared with those of their source.
     CompareCopies(crate::CopyFinding),
+    /// A change to the versions of the database that belongs to this stack.
+    ChangeDatabase(DatabaseChange),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DatabaseChange {
+    /// This node is about to load this backup, for the restore request or the generation with this token.
+    Load { wanted_by: Token, backup: BackupId, node: NodeId },
+    /// The node that prepares this generation is about to make this version live.
+    Exchange { generation: Token, version: DatabaseVersion },
+    /// The server has had these facts while this generation was the newest.
+    Survey { generation: Token, facts: DatabaseFacts },
+    /// An operator wants the stack to run on this replaced version, with its present files.
+    Use(DatabaseVersion),
 }
 
 /// One step away from a host that is gone for good.
@@ -131,7 +147,7 @@ impl DataChange {
             Self::CountCopy { .. } | Self::RecordCopyNumber { .. } | Self::RenewCopy { .. } => {
                 FeatureLevel::V0_13
             }
-            Self::CompareCopies(_) => FeatureLevel::V0_14,
+            Self::CompareCopies(_) | Self::ChangeDatabase(_) => FeatureLevel::V0_14,
             Self::UseCopy { .. }
             | Self::StartEmpty
             | Self::KeepCurrent
@@ -157,7 +173,11 @@ impl DataChange {
             }
             Self::RestoreStack { wanted, scope, .. } | Self::RestoreErasing { wanted, scope, .. } => {
                 let backup = scope.until.map_or_else(|| wanted.to_string(), quorate_model::job::format_utc);
-                let volumes = String::from_iter(scope.volumes.iter().map(|name| format!(" --volume {name}")));
+                let to_flag = |name: &String| match name.as_str() {
+                    RestoreScope::DATABASE => " --database".to_owned(),
+                    _ => format!(" --volume {name}"),
+                };
+                let volumes = String::from_iter(scope.volumes.iter().map(to_flag));
                 let leave = if scope.allows_empty { " --allow-empty" } else { "" };
                 let erase = if matches!(self, Self::RestoreErasing { .. }) { " --erase-first" } else { "" };
                 Some(format!("state {slot} --restore {backup}{volumes}{leave}{erase}"))
@@ -165,7 +185,11 @@ impl DataChange {
             Self::AcceptSteps => Some(format!("state {slot} --accept-steps")),
             Self::RequestBackup => Some(format!("backups {slot} --now")),
             Self::EraseVolume(name) => Some(format!("state {slot} --erase-volume {name}")),
-            Self::RecordVolumes { .. }
+            Self::ChangeDatabase(DatabaseChange::Use(version)) => {
+                Some(format!("state {slot} --use-database {version}"))
+            }
+            Self::ChangeDatabase(_)
+            | Self::RecordVolumes { .. }
             | Self::Confirm { .. }
             | Self::RecordBackups { .. }
             | Self::RecordBackupSteps(_)

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 pub use assets::{AssetChange, SeparatedVersion};
 pub use cluster_backup::{BackupSetting, ClusterBackupStep};
-pub use data::{DataChange, ExistingData, GoneHostStep};
+pub use data::{DataChange, DatabaseChange, ExistingData, GoneHostStep};
 pub use delegation::{DelegationAction, DelegationStep};
 pub use exec::{ExecRecord, ONE_OFF_TTL, OneOffOrder};
 pub use jobs::{AttemptId, JobAction, RunStep, SessionChange, Tick};

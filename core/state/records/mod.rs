@@ -7,6 +7,7 @@ pub(crate) mod clients;
 pub(crate) mod clones;
 pub(crate) mod cluster_backup;
 pub(crate) mod data;
+pub(crate) mod database_versions;
 pub(crate) mod delegated;
 pub(crate) mod deleted_services;
 pub(crate) mod gone_hosts;

@@ -26,7 +26,7 @@ fn list_sources(plan: &WayBackPlan) -> Value {
 
 fn find_backup() -> FoundBackup {
     let moment = DataMoment::between(WallMs(1_500), WallMs(4_250));
-    FoundBackup { id: BackupId(0xa1), moment, lacking_folders: Vec::new(), steps: None }
+    FoundBackup { id: BackupId(0xa1), moment, lacking_folders: Vec::new(), steps: None, database_bytes: None }
 }
 
 /// `db/0` has its data on n1, and `notes/0` on n2.

@@ -118,6 +118,7 @@ fn plan_restore(after: &State, slot: &SlotId, found: Option<&FoundBackup>) -> Op
         moment,
         lacking_folders: Vec::new(),
         steps: None,
+        database_bytes: None,
     });
     let data = match (found.or(listed.as_ref()), wanted) {
         (Some(backup), _) => PlannedData::of_backup(slot, backup),
