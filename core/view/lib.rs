@@ -34,6 +34,7 @@ use std::collections::BTreeMap;
 pub use builder::ViewBuilder;
 pub use data::advice::{WayOut, describe_data, describe_data_wait, list_ways_out};
 pub use data::backups::{DataBackupView, DataBackupsView};
+pub use data::database_versions::{DatabaseVersionsView, ReplacedDatabaseView};
 pub use data::deleted::{describe_deletion, format_days, left_data};
 pub use data::list::items::{DataItem, DataRemains, describe_backup_gaps};
 pub use data::list::model::{ClusterRepositoryView, CoverStatus, DataCover, DataKind, DeclaredData};

@@ -62,6 +62,7 @@ mod state_confirm;
 mod state_database;
 mod state_restore;
 mod state_steps;
+mod state_text;
 mod stop_start;
 mod switchover;
 pub mod table;

@@ -1,23 +1,19 @@
 //! `quorate state`: where the data of instances are, and an operator's decision to start one on other data.
 
 use clap::{ArgGroup, Args};
-use quorate_formats::verdicts::without_referral;
 use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
 use quorate_model::job::format_utc;
+use quorate_model::project_database::DatabaseVersion;
 use quorate_model::stack_volumes::RestoreScope;
 use quorate_model::units::WallMs;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
 use quorate_proto::{ChooseDataRequest, ViewSelection, ViewTable};
-use quorate_state::command::DataChange;
-use quorate_state::plan_report::format_data_age;
-use quorate_view::{
-    ClusterView, DataCopyKind, DataCopyView, DataView, describe_data, describe_data_wait, describe_step_runs,
-    list_ways_out,
-};
+use quorate_state::command::{DataChange, DatabaseChange};
+use quorate_view::{ClusterView, DataCopyView, DataView};
 
-use crate::backup_notes::{list_restore_gaps, locate_replaced_folders};
+use crate::backup_notes::list_restore_gaps;
 use crate::backups::list_instance_backups;
 use crate::client::ApiClient;
 use crate::fetch::{fetch_any_selection, fetch_selection};
@@ -29,16 +25,17 @@ use crate::state_confirm::{
 use crate::state_database::{describe_way_back, find_database_row};
 use crate::state_restore::{await_download, list_warnings_since, refuse_unchecked_backups};
 use crate::state_steps::{describe_mismatches, report_mismatches};
-use crate::table::TextTable;
+use crate::state_text::{instance_text, overview_table};
 use crate::wait::{WaitArgs, WaitGoal};
 
 /// `status` names this many services, and only counts the rest.
 const MAX_NAMED: usize = 10;
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("decision").args(["use_copy", "restore", "empty", "keep", "erase_volume", "accept_steps"]).requires("subject")))]
+#[command(group(ArgGroup::new("decision").args(["use_copy", "use_database", "restore", "empty", "keep", "erase_volume", "accept_steps"]).requires("subject")))]
 #[command(
-    after_help = "Only --erase-volume and --erase-first erase data. A replaced folder is kept, and `quorate deleted` lists it.
+    after_help = "Only --erase-volume and --erase-first erase files. A replaced folder is kept, and `quorate deleted` lists it.
+A replaced database is kept until --keep.
 
 Examples:
   quorate state                          show which nodes hold each instance's data
@@ -55,13 +52,19 @@ pub struct StateArgs {
     /// Start the instance with the data stored on NODE, even if there is a newer copy
     #[arg(long, value_name = "NODE[@GENERATION]", value_parser = parse_copy)]
     use_copy: Option<(NodeId, Option<Token>)>,
+    /// Restart a project on a replaced database that `quorate state PROJECT` lists, and keep its files as they are
+    #[arg(long, value_name = "VERSION")]
+    use_database: Option<DatabaseVersion>,
     /// Start the instance with this backup: an id that `quorate state INSTANCE` lists, latest, or the newest up to a time such as 2h or 2026-02-28T14:30
     #[arg(long, value_name = "BACKUP", value_parser = parse_restore_point)]
     restore: Option<RestorePoint>,
     /// Restore only this volume of a stack, and keep the others as they are; may be repeated
     #[arg(long, value_name = "NAME", requires = "restore", conflicts_with_all = ["use_copy", "empty", "keep", "erase_volume"])]
     volume: Vec<String>,
-    /// Let the volumes of a stack that the backup lacks start empty
+    /// Restore only the database of a project, and any volumes that --volume names
+    #[arg(long, requires = "restore", conflicts_with_all = ["use_copy", "use_database", "empty", "keep", "erase_volume"])]
+    database: bool,
+    /// Let the volumes of a stack that the backup lacks start empty; a database that it lacks stays as it is
     #[arg(long, requires = "restore")]
     allow_empty: bool,
     /// If the backup does not fit beside the current data, back those up and erase them before the download
@@ -121,6 +124,7 @@ impl StateArgs {
     /// True if the command changes something instead of only showing data.
     pub(super) fn is_decision(&self) -> bool {
         self.use_copy.is_some()
+            || self.use_database.is_some()
             || self.restore.is_some()
             || self.empty
             || self.keep
@@ -129,7 +133,10 @@ impl StateArgs {
     }
 
     fn list_implied_volumes(&self, view: &ClusterView, data: &DataView) -> Vec<String> {
-        let given = self.confirm.as_deref().filter(|_| self.restore.is_some() && self.volume.is_empty());
+        let given = self
+            .confirm
+            .as_deref()
+            .filter(|_| self.restore.is_some() && self.volume.is_empty() && !self.database);
         list_confirmed_volumes(view, data, self.subject.as_deref(), given)
     }
 
@@ -210,122 +217,6 @@ fn select_rows<'a>(view: &'a ClusterView, subject: Option<&str>) -> Result<Vec<&
     Err(ApiError::not_found(message, remedy))
 }
 
-fn size_and_age(view: &ClusterView, copy: Option<&DataCopyView>) -> (String, String) {
-    let size = copy.and_then(DataCopyView::describe_size);
-    let age = copy.and_then(|copy| Some((copy.kind, copy.written_at?))).map(|(kind, at)| match kind {
-        DataCopyKind::Standby => format!("{} ago", view.at.duration_since(at).format_rounded()),
-        DataCopyKind::Newest | DataCopyKind::LeftBehind | DataCopyKind::Older => format_data_age(at, view.at),
-    });
-    (size.unwrap_or_default(), age.unwrap_or_default())
-}
-
-fn overview_table(view: &ClusterView, rows: &[&DataView]) -> String {
-    let mut table =
-        TextTable::new(["INSTANCE", "NODE", "SIZE", "WRITTEN", "MAX LOSS", "OTHER COPIES", "NOTES"]);
-    for data in rows {
-        let (size, age) = size_and_age(view, data.newest_copy());
-        let mut others: Vec<&str> = data.other_copies().map(|copy| copy.node.as_str()).collect();
-        others.sort_unstable();
-        others.dedup();
-        let notes = [
-            data.waits.then(|| "WAITS for its data".to_owned()),
-            data.newest_copy().filter(|_| !data.waits).and_then(describe_trouble).map(str::to_owned),
-            data.displaced.last().map(|displaced| displaced.describe()),
-            data.choice.as_ref().map(|choice| choice.describe()),
-            data.volumes
-                .iter()
-                .find(|it| it.used_by.is_empty())
-                .map(|it| format!("nothing uses the volume {}", it.name)),
-            data.copy_limits
-                .obstacles
-                .first()
-                .map(|obstacle| format!("cannot move because of {}", obstacle.path)),
-            data.standby_trouble.clone().or_else(|| describe_newest_standby(view, data)),
-        ];
-        table.add_row([
-            crate::stacks::label_slot(&data.instance),
-            data.node.iter().map(ToString::to_string).collect(),
-            size,
-            age,
-            data.max_loss.clone(),
-            others.join(" "),
-            notes.into_iter().flatten().collect::<Vec<_>>().join("; "),
-        ]);
-    }
-    let hint = rows.iter().find(|data| data.is_unsettled());
-    let hint = hint.map(|data| format!("\nto see what you can do: quorate state {}\n", data.instance));
-    table.render("no data: no instance with state.dir has started yet") + &hint.unwrap_or_default()
-}
-
-fn describe_newest_standby(view: &ClusterView, data: &DataView) -> Option<String> {
-    let copy = data.other_copies().find(|copy| copy.kind == DataCopyKind::Standby)?;
-    Some(format!("standby copy on {} from {}", copy.node, size_and_age(view, Some(copy)).1))
-}
-
-fn describe_trouble(copy: &DataCopyView) -> Option<&'static str> {
-    match (copy.reachable, copy.missing) {
-        (false, _) => Some("out of reach"),
-        (true, true) => Some("missing on its node"),
-        (true, false) if copy.reverted => Some("went back to an earlier state"),
-        (true, false) if copy.suspect => Some("suspect"),
-        (true, false) => None,
-    }
-}
-
-fn instance_text(view: &ClusterView, data: &DataView) -> String {
-    let instance = &data.instance;
-    // The reason may refer to the command that is being run.
-    let wait =
-        data.wait_reason.iter().map(|why| describe_data_wait(instance, without_referral(why, instance)));
-    let lines =
-        wait.chain(describe_data(data, view.at)).chain([format!("state.max_loss is {}", data.max_loss)]);
-    let progress = data.standbys.iter().filter_map(|standby| {
-        let percent = standby.first_copy_percent?;
-        let rest = if percent < 100 { "" } else { ", which counts once it has caught up and been checked" };
-        Some(format!("{} has received {percent} % of its first copy{rest}", standby.node))
-    });
-    let freeze =
-        data.freeze_ms.map(|span| format!("its latest copy or backup froze it for about {} ms", span.0));
-    let mut text: String = lines
-        .chain(progress)
-        .chain(freeze)
-        .chain(locate_replaced_folders(view, data))
-        .map(|line| quorate_model::text::clean_line(&line) + "\n")
-        .collect();
-    let mut table = TextTable::new(["NODE", "GENERATION", "KIND", "SIZE", "WRITTEN", "NOTES", "FOLDER"]);
-    for copy in &data.copies {
-        let (size, age) = size_and_age(view, Some(copy));
-        let aside = copy.describe_emptied().or_else(|| copy.aside.then(|| "put aside".to_owned()));
-        let notes: Vec<&str> = aside.as_deref().into_iter().chain(describe_trouble(copy)).collect();
-        let kind = data.name_kind(copy).to_owned();
-        let path = copy.path.clone().unwrap_or_default();
-        table.add_row([
-            copy.node.to_string(),
-            copy.generation.clone(),
-            kind,
-            size,
-            age,
-            notes.join(", "),
-            path,
-        ]);
-    }
-    table.add_column_if_used("STEPS", data.copies.iter().map(|copy| describe_step_runs(&copy.steps)));
-    text += &describe_mismatches(data);
-    let backups = crate::stacks::format_volumes(data) + &list_instance_backups(view, data);
-    text += &format!("\n{}{backups}\nwhat you can do:\n", table.render("no folder yet"));
-    if let Some(lost) = data.newest_copy().filter(|copy| data.waits && !copy.reachable && !copy.reverted) {
-        let node = &lost.node;
-        text += &if view.awaits_rejoin(node) {
-            format!("  rejoin {node} as `quorate why {node}` describes\n      it starts with all its data\n")
-        } else {
-            format!("  wait\n      it starts with all its data when {node} is back\n")
-        };
-    }
-    let ways = list_ways_out(data, view.at).into_iter();
-    text.extend(ways.map(|way| format!("  {}\n      {}\n", way.command, way.outcome)));
-    text + &describe_way_back(view, data)
-}
-
 /// Returns the line for `status` that names the services which may start without their data only because of the
 /// cluster-wide setting.
 pub(super) fn status_lines(view: &ClusterView) -> String {
@@ -364,6 +255,14 @@ impl<'a> Decision<'a> {
                 return Err(ApiError::usage(message, format!("name one, such as {}", first.instance)));
             }
         };
+        if let Some(version) = args.use_database {
+            let start = Some(format!("the replaced database {version}, with its present files"));
+            return Ok(Self {
+                data,
+                change: DataChange::ChangeDatabase(DatabaseChange::Use(version)),
+                start,
+            });
+        }
         let (change, start) = match (&args.use_copy, args.restore) {
             (Some((node, generation)), _) => {
                 let copy = find_copy(data, node, *generation)?;
@@ -395,7 +294,8 @@ fn choose_restore(
     point: RestorePoint,
 ) -> Result<(DataChange, String), ApiError> {
     let is_stack = view.find_stack_of(data.service.as_str()).is_some();
-    let volumes = [args.volume.clone(), args.list_implied_volumes(view, data)].concat();
+    let mut volumes = [args.volume.clone(), args.list_implied_volumes(view, data)].concat();
+    volumes.extend(args.database.then(|| RestoreScope::DATABASE.to_owned()));
     let mut scope = RestoreScope {
         volumes: volumes.iter().cloned().collect(),
         allows_empty: args.allow_empty,
@@ -560,6 +460,13 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
         }
         None if data.choice.as_ref().is_some_and(|choice| choice.by != quorate_state::BY_RESTORE) => {
             format!("withdrew the choice of other data for {instance}")
+        }
+        None if data
+            .find_database_versions()
+            .is_some_and(|it| !it.awaits_exchange && !it.replaced.is_empty())
+            && !data.is_reverted() =>
+        {
+            format!("{instance} keeps its current data, and its replaced database will be erased")
         }
         None if data.is_reverted() => {
             format!("{instance} keeps its reverted data, and loses every write since the snapshot")

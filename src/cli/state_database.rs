@@ -34,6 +34,18 @@ pub(super) fn describe_way_back(view: &ClusterView, member: &DataView) -> String
     )
 }
 
+/// The commands that bring back the replaced databases of a project that no copy of its files brings back.
+pub(super) fn list_database_choices(data: &DataView) -> String {
+    let replaced = data.find_database_versions().into_iter().flat_map(|versions| &versions.replaced);
+    let lines = replaced.filter(|replaced| replaced.copy.is_none() && data.choice.is_none()).map(|replaced| {
+        let (stack, version) = (data.service.stack_name(), &replaced.version);
+        format!(
+            "  quorate state {stack} --use-database {version}\n      it starts on that database, with its present files\n"
+        )
+    });
+    lines.collect()
+}
+
 /// A restore is done once a primary takes writes on the restored data.
 pub(super) fn restore_progress(view: &ClusterView, instance: &str) -> ServiceProgress {
     let fail =

@@ -34,12 +34,17 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
     if data.has_replaced_data() {
         return ways;
     }
+    let has_replaced_database = data.find_database_versions().is_some_and(|it| !it.replaced.is_empty());
     if data.choice.is_some() {
         let has_data = data.backups.as_ref().is_none_or(|backups| !backups.has_erased_data);
         ways.extend(has_data.then(|| way("the choice is withdrawn".to_owned(), Act::KeepData(slot.clone()))));
-    } else if !data.displaced.is_empty() && !data.is_reverted() {
+    } else if (!data.displaced.is_empty() || has_replaced_database) && !data.is_reverted() {
         let outcome = match data.find_unaccepted_loss() {
+            Some(_) if has_replaced_database => {
+                "it keeps its current data, the replaced database is erased, and the alert is cleared"
+            }
             Some(_) => "it keeps its current data, and the alert is cleared",
+            None if has_replaced_database => "it keeps its current data, and the replaced database is erased",
             None => "it keeps its current data, and those that it left behind may be erased",
         };
         ways.push(way(outcome.to_owned(), Act::KeepData(slot.clone())));
@@ -47,6 +52,7 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
     let may_return_alone = data.waits || !data.displaced.iter().any(|left| left.is_from_database_restore());
     // Single volumes are of no use while the others are missing.
     let usable = data.other_copies().filter(|copy| copy.emptied_volumes.is_empty() || !data.waits);
+    let usable = usable.filter(|copy| !data.lacks_database_for(copy));
     ways.extend(usable.filter(|copy| may_return_alone && !data.would_wait_in_vain(copy)).map(|copy| {
         let loss = if data.is_reverted() { ", and loses what was written after that" } else { "" };
         way(

@@ -67,6 +67,9 @@ pub struct DataBackupsView {
     /// Why a download has failed since they were erased or lost. The node keeps trying.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_failure: Option<String>,
+    /// What restores have left of a project's database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database_versions: Option<crate::DatabaseVersionsView>,
 }
 
 /// One backup.
@@ -207,6 +210,7 @@ impl DataBackupsView {
                     .map(|why| format!("the latest restore of {instance} was refused: {why}")),
             )
             .chain(self.restore_remains.iter().cloned())
+            .chain(self.database_versions.iter().flat_map(|versions| versions.describe(instance)))
             .chain([format!("the backups of {instance} are in {}", self.repository)])
             .chain(
                 self.read_only
@@ -259,6 +263,7 @@ pub(crate) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
         restore_remains: describe_partial_copies(state, slot),
         restore_failure: state.find_restore_failure(slot).cloned(),
         has_erased_data: state.is_erased_for_restore(slot),
+        database_versions: None,
     })
 }
 
@@ -277,6 +282,11 @@ pub(crate) fn describe_restore_progress(state: &State, slot: &SlotId) -> Option<
     let work = match restore.stage {
         RestoreStage::Checking | RestoreStage::Withdrawn | RestoreStage::Erasing | RestoreStage::Stalled => {
             return None;
+        }
+        RestoreStage::Downloading { .. } | RestoreStage::Reading
+            if state.find_database_load(slot).is_some() =>
+        {
+            "loads the backup beside the present database".to_owned()
         }
         // The size counts only the volumes.
         RestoreStage::Downloading { bytes } if bytes == 0 || has_host_folders(state, slot) => {

@@ -3,6 +3,7 @@
 pub(crate) mod advice;
 pub(crate) mod backups;
 pub(crate) mod copy_limits;
+pub(crate) mod database_versions;
 pub(crate) mod deleted;
 pub(crate) mod list;
 pub(crate) mod rows;

@@ -17,6 +17,7 @@ use quorate_state::{RecordTable, RestoreRequest, SlotBackups, SlotData, SlotStan
 use crate::context::ViewContext;
 use crate::data::backups::{build_backups, describe_restore_progress, has_host_folders};
 use crate::data::copy_limits::{build_copy_limits, list_outdated_limits};
+use crate::data::database_versions::add_database_versions;
 use crate::data::stack_volumes::list_volumes;
 use crate::data::standbys::{explain_missing_standbys, find_progress, list_standby_copies, list_standbys};
 use crate::data::steps::{StepRowTracker, add_steps};
@@ -37,6 +38,7 @@ pub(crate) struct DataRowTracker {
     seen_moments: RecordTable<SlotId, quorate_state::BackupMoments>,
     seen_restores: RecordTable<SlotId, RestoreRequest>,
     seen_progress: RecordTable<SlotId, quorate_state::SlotRestore>,
+    seen_databases: RecordTable<ServiceName, quorate_state::DatabaseVersions>,
     seen_requests: RecordTable<SlotId, quorate_model::units::WallMs>,
 }
 
@@ -93,6 +95,10 @@ impl DataRowTracker {
         self.seen_restores = state.restore_requests.clone();
         changes.slots.extend(state.restores.changed_keys(&self.seen_progress).cloned());
         self.seen_progress = state.restores.clone();
+        changes
+            .slots
+            .extend(state.database_versions.changed_keys(&self.seen_databases).map(|it| it.first_slot()));
+        self.seen_databases = state.database_versions.clone();
         changes.slots.extend(state.backup_requests.changed_keys(&self.seen_requests).cloned());
         self.seen_requests = state.backup_requests.clone();
         // The node that downloads for a database follows from all its members.
@@ -246,7 +252,7 @@ impl DataRowTracker {
             freeze_ms: find_freeze(ctx, slot),
             volumes: list_volumes(state, &slot.service),
         };
-        Some(add_steps(state, slot, row))
+        Some(add_steps(state, slot, add_database_versions(state, slot, row)))
     }
 
     fn list_copies(

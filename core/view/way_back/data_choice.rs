@@ -153,6 +153,7 @@ fn build_plan(state: &State, replacement: Replacement) -> WayBackPlan {
         if kind == WayBackKind::Restore && state.is_database(&slot.service) {
             let members = state.data.range(slot_range(&slot.service));
             plan.left_behind.extend(members.filter_map(|(member, _)| leave(member, None)));
+            plan.data.extend(list_hosted_projects(state, &data));
         } else {
             plan.left_behind.extend(leave(slot, None));
         }
@@ -175,6 +176,18 @@ fn build_plan(state: &State, replacement: Replacement) -> WayBackPlan {
         plan.data.push(outside.at_path(&place));
     }
     plan
+}
+
+/// The restore of a server takes the databases of its projects back, while their files stay.
+fn list_hosted_projects(state: &State, server: &PlannedData) -> Vec<PlannedData> {
+    let mut data = Vec::new();
+    for slot in state.stacks.keys().map(|owner| owner.first_slot()) {
+        if state.find_stack_database(&slot).is_some_and(|database| database.server == server.owner.service) {
+            data.push(server.at_path(&format!("the database of the project {}", slot.service.stack_name())));
+            data.push(PlannedData::new(&slot, PlannedSource::Newest, state.find_data_node(&slot)));
+        }
+    }
+    data
 }
 
 /// The folders of the host and the external volumes that the containers with this slot's data write to.

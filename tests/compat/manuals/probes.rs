@@ -9,7 +9,8 @@ use crate::cluster::rig::Cluster;
 /// Commands that only ask the cluster, unless they have one of `ACTING_OPTIONS`.
 const READS: &str = "alerts artifacts audit backups catalogue configs deleted events groups incidents instances jobs links \
                      logs nodes operations runs services sessions state status version versions what-if why";
-const ACTING_OPTIONS: &str = "--empty --erase-volume --finish-upgrade --keep --now --restore --use-copy";
+const ACTING_OPTIONS: &str =
+    "--empty --erase-volume --finish-upgrade --keep --now --restore --use-copy --use-database";
 /// Commands that are typed with `--dry-run`.
 const CHANGES: &str =
     "cordon delete drain hold migrate rebalance restart rollback scale silence start state stop";
