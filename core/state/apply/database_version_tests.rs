@@ -114,6 +114,7 @@ impl Shop {
             wanted_by,
             backup: BACKUP,
             node: node("n1"),
+            taken: Vec::new(),
         }));
         self.cluster.state.find_database_load(&stack()).unwrap().version
     }

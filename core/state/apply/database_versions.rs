@@ -29,8 +29,8 @@ impl EntryApplier<'_> {
             ));
         }
         match change {
-            DatabaseChange::Load { wanted_by, backup, node } => {
-                self.begin_database_load(slot, *wanted_by, *backup, node)
+            DatabaseChange::Load { wanted_by, backup, node, taken } => {
+                self.begin_database_load(slot, *wanted_by, *backup, node, taken)
             }
             DatabaseChange::Exchange { generation, version } => self.begin_database_exchange(
                 slot,
@@ -48,6 +48,7 @@ impl EntryApplier<'_> {
         wanted_by: Token,
         backup: BackupId,
         node: &NodeId,
+        taken: &[DatabaseVersion],
     ) -> CommandResult {
         let is_requested = self.state.find_open_restore(slot).is_some_and(|open| open.token == wanted_by)
             && self.state.find_restoring_node(slot) == Some(node);
@@ -55,7 +56,9 @@ impl EntryApplier<'_> {
             return Err(refuse_outdated(slot));
         }
         let version = DatabaseVersion::Restored(self.state.current_token());
-        if self.state.find_database_load(slot).is_some_and(|load| load.version == version) {
+        if taken.contains(&version)
+            || self.state.find_database_load(slot).is_some_and(|load| load.version == version)
+        {
             return Err(refuse_outdated(slot));
         }
         self.update_versions(slot, |record| {

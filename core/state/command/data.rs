@@ -95,8 +95,9 @@ pub enum DataChange {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DatabaseChange {
-    /// This node is about to load this backup, for the restore request or the generation with this token.
-    Load { wanted_by: Token, backup: BackupId, node: NodeId },
+    /// This node is about to load this backup, for the restore request or the generation with this token. `taken` are the
+    /// versions that the server has, which another cluster may have named.
+    Load { wanted_by: Token, backup: BackupId, node: NodeId, taken: Vec<DatabaseVersion> },
     /// The node that prepares this generation is about to make this version live.
     Exchange { generation: Token, version: DatabaseVersion },
     /// The server has had these facts while this generation was the newest.
