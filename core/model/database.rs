@@ -36,7 +36,7 @@ pub const RESTORED_FOLDER: &str = "restored";
 /// The action that writes a backup to stdout, after its expected size in 8 big-endian bytes. The last line of stderr has the
 /// length of that output, or the reason for a failure.
 pub const BACKUP_ACTION: &str = "back-up";
-/// The action that reads a `DatabaseRequest` from stdin, and writes the `DatabaseAnswer` to stdout, both as JSON.
+/// The action that reads a `ClusterRequest` from stdin, and writes the `DatabaseAnswer` to stdout, both as JSON.
 pub const ORDER_ACTION: &str = "order";
 /// The action that checks a download. Its stdin is the open folder, and it needs no instance.
 pub const VERIFY_ACTION: &str = "verify";

@@ -2,7 +2,8 @@
 
 use quorate_host::beneath::OpenFolder;
 use quorate_model::database::DatabaseKind;
-use quorate_model::ids::{InstanceId, NodeId, SlotId};
+use quorate_model::ids::{InstanceId, NodeId, ServiceName, SlotId};
+use quorate_model::project_database::orders::{DatabaseAnswer, DatabaseRequest};
 use quorate_model::room::CopyRoom;
 
 /// The methods block.
@@ -15,6 +16,9 @@ pub trait DatabaseTools: Sync {
         kind: DatabaseKind,
         take: &mut dyn FnMut(&[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()>;
+
+    /// Has the server's primary carry out an order, on whichever node it runs.
+    fn order_database(&self, server: &ServiceName, request: &DatabaseRequest) -> DatabaseAnswer;
 
     /// The room that another node has reported. An agent gets no such reports.
     fn find_room_on(&self, node: &NodeId) -> Option<CopyRoom>;

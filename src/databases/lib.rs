@@ -4,7 +4,7 @@
 //!
 //! The actions are those of any `primary.hooks`, and two more: `prepare` precedes each start, and `run` is the server's
 //! parent. Each hook is a new process, so an upgrade of Quorate changes the hooks of a running database. The node itself
-//! starts the actions that make and verify a backup.
+//! starts the actions that make and verify a backup, and the one that carries out an order about a project's database.
 
 mod aside;
 mod backup;
@@ -23,7 +23,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use quorate_model::database::{BACKUP_ACTION, DatabaseKind, MEMBER_ARGUMENT, STATUS_PAUSE, VERIFY_ACTION};
+use quorate_model::database::{
+    BACKUP_ACTION, DatabaseKind, MEMBER_ARGUMENT, ORDER_ACTION, STATUS_PAUSE, VERIFY_ACTION,
+};
 use quorate_model::primary::{HookAnswer, MemberCondition, MemberProblemKind, RESTART_CODE};
 
 use crate::interruption::Interruption;
@@ -79,6 +81,9 @@ fn run_action(kind: &str, action: &str) -> anyhow::Result<ExitCode> {
         }
         "run" => return database.run(&parent::Parent::begin(&member)?),
         BACKUP_ACTION => return backup::send_backup(&member, &*database).map(|()| ExitCode::SUCCESS),
+        ORDER_ACTION if kind == DatabaseKind::Postgres => {
+            return postgres::answer_order(&postgres::Postgres::new(member)).map(|()| ExitCode::SUCCESS);
+        }
         "position" => Database::position,
         "init" => Database::init,
         "promote" => Database::promote,

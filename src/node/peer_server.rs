@@ -258,6 +258,11 @@ impl Bulk for BulkCallServer {
         crate::supplies::answer_look(&self.0, request.get_ref()).await.map(Response::new)
     }
 
+    async fn order_database(&self, request: Request<Packet>) -> CallResult<Packet> {
+        self.0.peers.epoch.check_caller(request.metadata())?;
+        crate::data::database_orders::answer_call(&self.0, request.get_ref()).await.map(Response::new)
+    }
+
     async fn old_secret(&self, _: Request<Packet>) -> CallResult<Packet> {
         Ok(Response::new(encode_packet(&self.0.peers.secret.old_text())))
     }

@@ -9,13 +9,21 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{DatabaseLogin, DatabaseName, DatabaseVersion};
-use crate::ids::{GroupName, Token};
+use crate::ids::{ClusterId, GroupName, Token};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabaseRequest {
     pub project: GroupName,
     pub name: DatabaseName,
     pub order: DatabaseOrder,
+}
+
+/// What a node passes to the program of its member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterRequest {
+    /// A server's backup may be restored in another cluster, whose tokens begin anew.
+    pub cluster: ClusterId,
+    pub request: DatabaseRequest,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +39,10 @@ pub enum DatabaseOrder {
     OpenLogin { login: DatabaseLogin, password: DatabasePassword },
     /// Refuses new sessions of this login.
     CloseLogin(DatabaseLogin),
-    /// Makes an empty database for a backup of about this size, in place of an unfinished one of the same version.
+    /// Fails where [`Self::BeginLoad`] would, and changes nothing.
+    CheckLoad { extensions: BTreeSet<String>, bytes: u64 },
+    /// Makes an empty database for a backup of about this size, in place of an unfinished one of the same version. A
+    /// version that is whole stays as it is.
     BeginLoad { version: DatabaseVersion, extensions: BTreeSet<String>, bytes: u64 },
     /// Records that the whole backup has been loaded, and closes the database to clients.
     FinishLoad(DatabaseVersion),
@@ -42,6 +53,13 @@ pub enum DatabaseOrder {
     Erase(DatabaseVersion),
     /// Drops all versions and the roles.
     Purge,
+}
+
+impl DatabaseOrder {
+    /// True if the order changes nothing.
+    pub fn is_question(&self) -> bool {
+        matches!(self, Self::Inspect | Self::Check { .. } | Self::CheckLoad { .. })
+    }
 }
 
 /// Where the live database may come from.

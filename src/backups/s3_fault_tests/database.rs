@@ -7,8 +7,9 @@ use std::sync::Arc;
 use anyhow::ensure;
 use quorate_host::beneath::OpenFolder;
 use quorate_model::database::DatabaseKind;
-use quorate_model::ids::{InstanceId, NodeId, SlotId};
+use quorate_model::ids::{InstanceId, NodeId, ServiceName, SlotId};
 use quorate_model::primary::MemberDuty;
+use quorate_model::project_database::orders::{DatabaseAnswer, DatabaseFault, DatabaseRequest};
 use quorate_model::room::CopyRoom;
 use quorate_model::spec::{SpecDefaults, parse_service};
 use quorate_model::units::WallMs;
@@ -60,6 +61,10 @@ impl DatabaseTools for NoteDatabase {
         }
         ensure!(note != TORN, "the member has died");
         Ok(())
+    }
+
+    fn order_database(&self, _: &ServiceName, _: &DatabaseRequest) -> DatabaseAnswer {
+        Err(DatabaseFault::Refused("this server has no databases of projects".to_owned()))
     }
 
     fn find_room_on(&self, _: &NodeId) -> Option<CopyRoom> {

@@ -50,21 +50,23 @@ struct ServerFacts {
     is_full: bool,
 }
 
+/// The versions beside a project's live database serve no client.
 const SELECT_SERVER: &str = "jsonb_build_object(
     'version', split_part(current_setting('server_version'), ' ', 1),
     'own_database', current_database(),
-    'databases', array(select datname from pg_database where datallowconn and not datistemplate and datconnlimit <> -2),
+    'databases', array(select datname from pg_database where datallowconn and not datistemplate and datconnlimit <> -2
+        and datname !~ '^quorate_(first|[0-9]+[.][0-9]+)_'),
     'library_folder', (select setting from pg_config where name = 'PKGLIBDIR'),
     'unsafe_commits', (select min(case when setrole = 0 then coalesce('DATABASE ' || quote_ident(datname), 'ROLE ALL')
             else 'ROLE ' || setrole::regrole::text || coalesce(' IN DATABASE ' || quote_ident(datname), '') end)
         from pg_db_role_setting left join pg_database d on d.oid = setdatabase, unnest(setconfig) setting
-        where setting ~* '^synchronous_commit=(off|false|no|0|local|remote_write)$'),
+        where datallowconn is not false and setting ~* '^synchronous_commit=(off|false|no|0|local|remote_write)$'),
     'is_read_only', (select coalesce(bool_and(coalesce(
             (select split_part(setting, '=', 2) from pg_db_role_setting, unnest(setconfig) setting
                 where setdatabase = d.oid and setrole = 0 and setting ~ '^default_transaction_read_only='),
             (select setting from pg_file_settings where lower(name) = 'default_transaction_read_only'
                 order by seqno desc limit 1), 'off') ~* '^(on|t|y|1)'), false)
-        from pg_database d where not datistemplate),
+        from pg_database d where datallowconn and not datistemplate and datname <> 'quorate'),
     'is_full', (select count(*) from pg_stat_activity where backend_type = 'client backend')
         >= current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int)";
 

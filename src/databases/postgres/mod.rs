@@ -18,6 +18,7 @@ mod inherited;
 mod kept_sessions;
 mod limits;
 mod programs;
+mod projects;
 mod repair;
 mod room;
 mod server;
@@ -34,6 +35,7 @@ use std::process::ExitCode;
 pub use backup::verify_base_backup;
 pub use files::Postgres;
 pub use programs::has_server;
+pub use projects::answer_order;
 use quorate_model::primary::HookAnswer;
 
 use self::kept_sessions::KeptSessions;

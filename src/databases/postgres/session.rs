@@ -1,7 +1,7 @@
 //! A session with a server, through `psql`. That program belongs to the server's own package, so it knows all of the
 //! server's ways to authenticate and to encrypt.
 //!
-//! Every session is a replication connection. Those have a limit of their own, and work when clients have taken all others.
+//! A hook's session is a replication connection. Those have a limit of their own, and work when clients have taken all others.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -40,6 +40,15 @@ pub struct PsqlSession {
     awaits_answer: bool,
     /// False once this session has found no parameter that waits for a restart.
     pub may_need_restart: bool,
+}
+
+/// The server's answer to a statement that has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct SqlError {
+    /// The SQLSTATE.
+    pub code: String,
+    pub message: String,
 }
 
 /// The answer to `IDENTIFY_SYSTEM`.
@@ -86,6 +95,15 @@ impl Postgres {
         Ok(session)
     }
 
+    /// Connects for work that may wait for a replica, and so must not take a connection that a replica needs.
+    pub fn connect_as_client(&self, name: &str) -> anyhow::Result<PsqlSession> {
+        let connection = describe_local_connection(self, self.member.home.folder()) + " replication=false";
+        let mut session = PsqlSession::open_database(self, &self.programs()?, &connection, name, false)?;
+        session.be_patient()?;
+        session.execute("set role none")?;
+        Ok(session)
+    }
+
     pub fn connect_to(&self, primary: &Primary) -> anyhow::Result<PsqlSession> {
         dial_primary(primary)?;
         PsqlSession::open(self, &self.programs()?, &describe_connection(primary), false)
@@ -126,8 +144,9 @@ impl PsqlSession {
         ours.set_read_timeout(Some(if is_local { LOCAL_PATIENCE } else { REMOTE_PATIENCE }))?;
         let mut command = programs.command(pg, "psql");
         command.args(["-XAtqw", "-v", "VERBOSITY=terse", "-d"]);
+        // The last value of a keyword counts.
         command.arg(format!(
-            "{connection} dbname='{}' replication=database application_name=quorate",
+            "replication=database {connection} dbname='{}' application_name=quorate",
             escape_value(database)
         ));
         command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs));
@@ -221,7 +240,8 @@ impl PsqlSession {
         let read_hash = format!("(select rolpassword from pg_authid where rolname = {name})");
         let before: Option<String> = self.select(&read_hash)?;
         self.execute(UNLOGGED_SESSION)?;
-        self.exchange(&format!("\\password {role}\n{password}\n{password}"))?;
+        let quoted = if role.is_empty() { String::new() } else { format!("\"{role}\"") };
+        self.exchange(&format!("\\password {quoted}\n{password}\n{password}"))?;
         // psql does not report the outcome of this command, but each new hash has a new salt.
         anyhow::ensure!(
             self.select::<Option<String>>(&read_hash)? != before,
@@ -234,7 +254,7 @@ impl PsqlSession {
         anyhow::ensure!(!self.awaits_answer, "an earlier statement has got no answer");
         self.awaits_answer = true;
         let script = format!(
-            "\\set ERROR false\n{input}\n\\echo {OUTCOME} :ERROR :LAST_ERROR_MESSAGE\n\\echo {END}\n"
+            "\\set ERROR false\n{input}\n\\echo {OUTCOME} :ERROR :LAST_ERROR_SQLSTATE :LAST_ERROR_MESSAGE\n\\echo {END}\n"
         );
         // If psql has exited, reading tells why.
         let _ = self.answers.get_mut().write_all(script.as_bytes());
@@ -250,8 +270,11 @@ impl PsqlSession {
             }
         }
         self.awaits_answer = false;
-        if let Some(message) = outcome.as_deref().and_then(|outcome| outcome.strip_prefix("true")) {
-            bail!("{}", message.trim());
+        if let Some(error) = outcome.as_deref().and_then(|outcome| outcome.strip_prefix("true")) {
+            // An error of psql's own has an empty code.
+            let (code, message) =
+                error.strip_prefix(' ').and_then(|it| it.split_once(' ')).unwrap_or(("", error));
+            bail!(SqlError { code: code.to_owned(), message: message.trim().to_owned() });
         }
         rows.pop();
         Ok(rows)

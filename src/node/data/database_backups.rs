@@ -14,22 +14,23 @@ use quorate_host::lock::lock;
 use quorate_host::ports::{ExecCommand, ExecEvent};
 use quorate_host::subprocess::BlockingRun;
 use quorate_model::database::{BACKUP_ACTION, DatabaseKind, MEMBER_ARGUMENT, VERIFY_ACTION};
-use quorate_model::ids::{InstanceId, NodeId, SlotId};
+use quorate_model::ids::{InstanceId, NodeId, ServiceName, SlotId};
+use quorate_model::project_database::orders::{DatabaseAnswer, DatabaseRequest};
 use quorate_model::room::CopyRoom;
 use tokio::time::timeout;
 
 use crate::context::NodeContext;
 
-const PROGRAM: &str = "/proc/self/exe";
+pub(super) const PROGRAM: &str = "/proc/self/exe";
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 const MAX_MESSAGE_BYTES: usize = 8 << 10;
 
-fn keep_end(messages: &mut Vec<u8>) {
+pub(super) fn keep_end(messages: &mut Vec<u8>) {
     messages.drain(..messages.len().saturating_sub(MAX_MESSAGE_BYTES));
 }
 
-fn read_last_line(messages: &[u8]) -> String {
+pub(super) fn read_last_line(messages: &[u8]) -> String {
     String::from_utf8_lossy(messages).trim_end().lines().next_back().unwrap_or("it was killed").to_owned()
 }
 
@@ -68,6 +69,10 @@ impl DatabaseTools for NodeContext {
         ensure!(code == 0, "{last}");
         ensure!(last.parse::<u64>() == Ok(received), "only {received} bytes of the backup have arrived");
         Ok(())
+    }
+
+    fn order_database(&self, server: &ServiceName, request: &DatabaseRequest) -> DatabaseAnswer {
+        self.local_work.runtime.block_on(NodeContext::order_database(self, server, request))
     }
 
     fn find_room_on(&self, node: &NodeId) -> Option<CopyRoom> {

@@ -7,6 +7,7 @@ mod copy_checks;
 pub(super) mod copy_count;
 mod data_backups;
 mod database_backups;
+pub(super) mod database_orders;
 pub(super) mod deleted_data;
 mod emptied_data;
 pub(super) mod live_migration;
