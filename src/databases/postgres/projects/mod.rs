@@ -89,7 +89,7 @@ fn carry_out(pg: &Postgres, input: &ClusterRequest) -> anyhow::Result<DatabaseFa
     match order {
         DatabaseOrder::Inspect => {}
         DatabaseOrder::Check { origin, extensions } => {
-            drop(project.check(*origin, extensions, has_records)?)
+            project.check(*origin, extensions, has_records)?;
         }
         DatabaseOrder::CheckLoad { extensions, bytes } => {
             project.check_load(extensions, *bytes, 0, has_records)?
