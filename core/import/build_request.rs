@@ -40,6 +40,15 @@ pub struct BuildRecipe {
     pub pull: bool,
 }
 
+impl BuildRecipe {
+    /// True if anything that the file passes to the builder contains this text.
+    pub(crate) fn has_text(&self, wanted: &str) -> bool {
+        let (Dockerfile::Path(dockerfile) | Dockerfile::Inline(dockerfile)) = &self.dockerfile;
+        self.args.values().chain(self.labels.values()).chain([dockerfile]).any(|text| text.contains(wanted))
+            || self.secrets.values().any(|bytes| String::from_utf8_lossy(bytes).contains(wanted))
+    }
+}
+
 /// The network of a build's steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BuildNetwork {

@@ -12,6 +12,7 @@ use quorate_model::env_file::Variables;
 use quorate_model::spec::{SecretValues, TELLING_CHARS};
 
 use crate::build_request::BuildRequest;
+use crate::compose::replace_placeholders;
 use crate::configs::ImportedConfig;
 use crate::input::{ARCHIVE_ROOT, HostFile, ImportHost, ImportOptions, InputFile};
 use crate::names::{is_within, join_path};
@@ -164,7 +165,7 @@ pub(crate) struct ImportContext<'a> {
     pub shown_variables: RefCell<BTreeSet<String>>,
     /// The values that files of variables have put into each line.
     pub secret_lines: RefCell<BTreeMap<u32, SecretValues>>,
-    /// The lines of files of variables that set a `COMPOSE_*` variable, by its name.
+    /// The lines of files of variables that set a `COMPOSE_*` or `DATABASE_*` variable, by its name.
     pub setting_lines: RefCell<BTreeMap<String, u32>>,
     /// By message, so that the notes of one kind become one line.
     notes: RefCell<BTreeMap<String, FoldedNote>>,
@@ -407,6 +408,7 @@ impl<'a> ImportContext<'a> {
                 values.hide_in(text, least);
             }
         }
+        error.message = replace_placeholders(&error.message);
         error
     }
 

@@ -166,6 +166,12 @@ impl ServiceDraft {
         self.0.keys.retain(|key| key.name != name);
     }
 
+    pub fn uses_config(&self, name: &str) -> bool {
+        let pair = ("name".to_owned(), yaml_text(name));
+        let mut items = self.find("configs").into_iter().flat_map(|key| &key.items);
+        items.any(|(item, _)| matches!(item, YamlValue::Map(pairs) if pairs.contains(&pair)))
+    }
+
     pub fn remove_configs(&mut self, names: &[String]) {
         let is_named = |(key, value): &(String, YamlValue)| {
             key == "name" && matches!(value, YamlValue::Text(name) if names.contains(name))

@@ -107,6 +107,11 @@ impl ImportOptions {
         self.level.is_none_or(|level| level >= FeatureLevel::V0_14)
     }
 
+    /// True if a project can have a database of its own.
+    pub(crate) fn has_project_databases(&self) -> bool {
+        self.level.is_none_or(|level| level >= FeatureLevel::V0_14)
+    }
+
     /// True if the nodes find out whether a failed release has changed its data.
     pub(crate) fn inspects_data(&self) -> bool {
         self.level.is_some_and(|level| level >= FeatureLevel::V0_14)

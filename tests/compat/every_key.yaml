@@ -241,6 +241,8 @@ stack:
   snapshot_in: notes-db
   folders: [{name: data, path: /srv/notes/data}, {name: conf, path: /srv/notes/conf, only_read: true}]
   excluded_paths: [/srv/notes/data/cache]
+project_database: {server: accounts, name: pages, extensions: [pg_trgm], adopt: true, shared_with: [reports]}
+before_release: backup
 ---
 name: notes-db
 group: notes
@@ -248,6 +250,7 @@ replicas: 0
 executor: docker
 needs: notes.stack
 placement: {with: notes.stack}
+uses_database: notes
 spec: {image: db, pull: never, volumes_in: notes.stack, volumes: ["rows:/rows"]}
 ---
 name: entrance

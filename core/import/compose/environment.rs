@@ -3,7 +3,11 @@
 use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_model::document::{Field, YamlValue, yaml_text};
 use quorate_model::env_file::Variables;
+use quorate_model::project_database::variables::{
+    DATABASE_VARIABLES, HOST_VARIABLE, NAME_VARIABLE, URL_VARIABLE,
+};
 
+use super::database_variables::{ReplacedVariable, has_placeholder};
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
 use super::merge::{keep_last, replace_in_place};
 use super::project::ComposeProject;
@@ -32,6 +36,14 @@ pub(super) fn translate_environment<'a>(
             unset.push((name, field));
             continue;
         };
+        if project.database.is_some() && name == URL_VARIABLE && !has_placeholder(&value) {
+            project.judge_replaced_variable(&ReplacedVariable {
+                name: URL_VARIABLE,
+                value,
+                origin: (&field).into(),
+            });
+            continue;
+        }
         if project.sources.list_secret_names(field.position()).is_empty() {
             draft.set_variable(name, &value, &field);
         } else {
@@ -39,6 +51,7 @@ pub(super) fn translate_environment<'a>(
         }
         own.insert(name.to_owned(), value);
     }
+    let mut passed = Vec::new();
     let overridden = own.keys().filter(|name| !secret.contains_key(*name)).cloned().collect();
     let mut files = VariableFiles::new(context, overridden);
     let listed = read_items(keys.take("env_file")).into_iter().filter_map(|item| read_entry(project, &item));
@@ -56,7 +69,21 @@ pub(super) fn translate_environment<'a>(
         let Some(mut variables) = parsed else { continue };
         // A name without a value under environment also removes what a file sets.
         variables.retain(|name, _| unset.iter().all(|(other, _)| *other != name.as_str()));
+        if project.database.is_some() {
+            for name in [URL_VARIABLE, HOST_VARIABLE, NAME_VARIABLE] {
+                if let Some(value) = variables.get(name).filter(|value| !has_placeholder(value)) {
+                    project.judge_replaced_variable(&ReplacedVariable::in_file(context, name, value.clone()));
+                }
+            }
+            // The container gets the cluster's value for each of these that the file sets.
+            for name in DATABASE_VARIABLES.into_iter().filter(|name| variables.remove(*name).is_some()) {
+                passed.extend(project.variables.get(name).map(|placeholder| (name, placeholder.clone())));
+            }
+        }
         files.add_file(draft, &project.name, &file, variables, &entry.origin);
+    }
+    for (name, placeholder) in passed {
+        own.entry(name.to_owned()).or_insert(placeholder);
     }
     for (name, field) in &unset {
         context.note_about(field, "as in Compose, variables that are not set are not passed on", name);

@@ -9,6 +9,8 @@ use crate::context::{ImportContext, SourceKey};
 
 pub(super) const EXTENSION: &str = "x-quorate";
 const FOLDERS_KEY: &str = "folders_as_volumes";
+pub(super) const DATABASE_KEY: &str = "database";
+pub(super) const BEFORE_RELEASE_KEY: &str = "before_release";
 /// The keys that a job's file has too.
 pub(super) const JOB_KEYS: [&str; 5] = ["schedule", "time_zone", "timeout", "overlap", "retries"];
 const SERVICE_KEYS: [&str; 9] =
@@ -19,7 +21,7 @@ pub(super) const ROUTE_KEYS: [&str; 6] =
 /// It limits the run of a job, or the answer of a service with a host name.
 pub(super) const TIMEOUT_KEY: &str = "timeout";
 pub(super) const PAGE_KEY: &str = "maintenance_page";
-const KEYS: [&str; 27] = [
+const KEYS: [&str; 29] = [
     "role",
     "copies",
     "max_loss",
@@ -42,6 +44,8 @@ const KEYS: [&str; 27] = [
     "listen",
     "after",
     FOLDERS_KEY,
+    DATABASE_KEY,
+    BEFORE_RELEASE_KEY,
     "schedule",
     "time_zone",
     "timeout",
@@ -72,6 +76,12 @@ impl<'a> ProjectExtension<'a> {
                     "services may share a folder, so this key applies to the whole project",
                     remedy,
                 );
+            }
+            for misplaced in
+                [DATABASE_KEY, BEFORE_RELEASE_KEY].iter().filter_map(|key| extension.find_own(name, key))
+            {
+                let remedy = format!("move it to {EXTENSION} at the top of the file");
+                context.refuse(misplaced, "this key applies to the whole project", remedy);
             }
             extension.exposed.insert((*name).to_owned(), read_exposed_ports(context, field));
         }
@@ -107,6 +117,16 @@ impl<'a> ProjectExtension<'a> {
     /// The first key that asks for standby copies.
     pub fn find_copies(&self) -> Option<SourceKey> {
         self.list_values("copies").into_iter().find(|field| !is_zero(field)).map(SourceKey::from)
+    }
+
+    /// The other project on whose backups this one starts, with the key that names it.
+    pub fn find_original(&self, project: &str) -> Option<(String, Field<'a>)> {
+        let mut keys = self.list_values("backup").into_iter().flat_map(Field::entries);
+        let (_, field) = keys.find(|(key, _)| *key == "from")?;
+        let name = list_scalars(&field.to_yaml_value()).concat();
+        let original = name.strip_suffix(".stack").unwrap_or(&name);
+        (!field.is_null() && !original.is_empty() && original != project)
+            .then(|| (original.to_owned(), field))
     }
 
     pub fn wants_folders_as_volumes(&self) -> bool {

@@ -7,6 +7,7 @@ use quorate_model::document::{
 };
 use quorate_model::env_file::Variables;
 
+use super::database_variables::{ReplacedVariable, add_placeholders, asks_for_database};
 use super::extension_keys::EXTENSION;
 use super::merge::{
     MergeTags, entries_mut, find_child, find_child_mut, list_entries, list_items, normalize_service,
@@ -33,6 +34,7 @@ pub(super) struct LoadedProject {
     pub root: DocumentNode,
     /// The later lines are in the files that `include` and `extends` name.
     pub own_lines: u32,
+    pub replaced_variables: Vec<ReplacedVariable>,
 }
 
 struct ProjectLoader<'a> {
@@ -64,6 +66,11 @@ pub(super) fn load_project(context: &ImportContext<'_>, files: &[InputFile]) -> 
     let name = loader.choose_name(&documents, folder, &scope.values)?;
     scope.values.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
     scope.files.remove("COMPOSE_PROJECT_NAME");
+    let replaced_variables = if asks_for_database(&documents, &loader.tags, &scope.values) {
+        add_placeholders(context, &mut scope)
+    } else {
+        Vec::new()
+    };
     let own_lines = context.count_lines();
     let mut root = loader.merge_documents(documents, &scope, 0)?;
     for (place, key) in loader.tags.futile_resets.take() {
@@ -82,6 +89,7 @@ pub(super) fn load_project(context: &ImportContext<'_>, files: &[InputFile]) -> 
         sources,
         root,
         own_lines,
+        replaced_variables,
     })
 }
 

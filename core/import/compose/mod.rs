@@ -3,6 +3,8 @@
 mod archive_data;
 mod builds;
 mod commands;
+mod database;
+mod database_variables;
 mod environment;
 mod extension;
 mod extension_keys;
@@ -46,6 +48,8 @@ use std::collections::BTreeMap;
 
 use quorate_model::document::Field;
 
+use self::database::DatabaseKey;
+pub(crate) use self::database_variables::replace_placeholders;
 use self::extension_keys::ProjectExtension;
 pub use self::file_search::{FoundFiles, find_compose_files, find_override_file};
 use self::keys::{ComposeKeys, read_pairs};
@@ -67,7 +71,8 @@ const SECTIONS: [&str; 4] = ["volumes", "networks", "secrets", "configs"];
 const MAX_DECLARATIONS: usize = 1_000;
 
 pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]) -> Vec<ServiceDraft> {
-    let Some(LoadedProject { name, variables, sources, root, own_lines }) = load_project(context, files)
+    let Some(LoadedProject { name, variables, sources, root, own_lines, replaced_variables }) =
+        load_project(context, files)
     else {
         return Vec::new();
     };
@@ -82,6 +87,7 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
         own_lines,
         declared: BTreeMap::new(),
         extension: ProjectExtension::default(),
+        database: None,
     };
     for section in SECTIONS {
         for (name, field) in read_pairs(keys.take(section), MAX_DECLARATIONS) {
@@ -93,6 +99,10 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
         .partition(|(_, field)| project.is_active(field));
     context.inactive_services.borrow_mut().extend(inactive.iter().map(|(name, _)| project.qualify(name)));
     project.extension = ProjectExtension::read(context, &root, &written);
+    project.database = DatabaseKey::read(context, &project.name, &project.extension);
+    for replaced in &replaced_variables {
+        project.judge_replaced_variable(replaced);
+    }
     if written.is_empty() {
         let section = root.entries().into_iter().find(|(key, _)| *key == "services");
         context.refuse(
@@ -122,8 +132,13 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
     mounts::write_host_mounts(&project, &mut services);
     let mut owner = stack::build_stack(&project, &mut services);
     extension::write_plain_keys(&project, &mut services);
+    database::write_database_keys(&project, &mut services, owner.as_mut());
     updates::write_updates(&project, &mut services);
     placement::place_services(&project, &mut services, owner.as_mut());
     jobs::write_jobs(&project, &mut services);
-    owner.into_iter().chain(services.into_iter().map(|service| service.draft)).collect()
+    let drafts = Vec::from_iter(owner.into_iter().chain(services.into_iter().map(|service| service.draft)));
+    if project.database.is_some() {
+        database_variables::refuse_placeholders(context, &drafts);
+    }
+    drafts
 }

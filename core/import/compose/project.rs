@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use quorate_model::document::Field;
 use quorate_model::env_file::Variables;
 
+use super::database::DatabaseKey;
 use super::extension_keys::{ProjectExtension, find_schedule};
 use super::keys::{ComposeKeys, read_items, read_text};
 use super::variable_sources::VariableSources;
@@ -23,6 +24,7 @@ pub(super) struct ComposeProject<'a> {
     /// By section and name. The flag is set once a service uses the declaration.
     pub declared: BTreeMap<(&'static str, String), (Field<'a>, Cell<bool>)>,
     pub extension: ProjectExtension<'a>,
+    pub database: Option<DatabaseKey<'a>>,
 }
 
 impl<'a> ComposeProject<'a> {

@@ -10,6 +10,7 @@ use quorate_model::spec::{
     escape_references, may_refer_to_setting, split_words,
 };
 
+use super::database_variables::replace_placeholders_in;
 use super::extension_keys::list_scalars;
 use super::project::ComposeProject;
 use super::variable_sources::VariableSources;
@@ -167,10 +168,11 @@ pub(super) fn write_references(
     draft: &mut ServiceDraft,
 ) -> bool {
     let context = project.context;
-    if !context.options.has_inserted_values()
-        || (!context.options.refers_always
-            && project.find_deployed(name).is_some_and(|deployed| runs_already(deployed, draft)))
-    {
+    // The node inserts into every container that uses a database, so each of its `$` has to be escaped.
+    let uses_database = project.database.is_some();
+    let is_unchanged = !context.options.refers_always
+        && project.find_deployed(name).is_some_and(|deployed| runs_already(deployed, draft));
+    if !uses_database && (!context.options.has_inserted_values() || is_unchanged) {
         return false;
     }
     let mut writer =
@@ -209,13 +211,14 @@ pub(super) fn write_references(
         };
         commands.push((path.to_owned(), yaml_text_list(&written)));
     }
-    if writer.values.is_empty() {
+    if writer.values.is_empty() && !uses_database {
         return false;
     }
     let pairs = [("labels", labels), ("environment", environment)].into_iter().flat_map(|(key, pairs)| {
         pairs.into_iter().map(move |(name, text)| (format!("spec.{key}.{name}"), yaml_text(text)))
     });
-    for (path, value) in pairs.chain(commands).chain(settings) {
+    let texts = pairs.chain(commands).map(|(path, value)| (path, replace_placeholders_in(value)));
+    for (path, value) in texts.chain(settings) {
         draft.set(&path, value, draft.find_origin(&path));
     }
     let qualified = project.qualify(name);

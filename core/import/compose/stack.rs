@@ -37,6 +37,7 @@ pub(super) fn build_stack(
             .iter()
             .flat_map(|key| project.extension.list_values(key))
             .any(|it| !is_zero(it) && !is_false(it))
+        || project.needs_stack_for_database()
         || project.declared.keys().any(|(_, name)| project.may_start_empty(name))
         || (!folders.is_empty()
             && needs_stack_for_folders(project)
@@ -48,7 +49,7 @@ pub(super) fn build_stack(
     let Ok(owner) = ServiceName::of_stack(&project.name) else {
         return project.context.fail(
             origin,
-            "the name of a project with volumes may have 57 characters",
+            "the name of a project with volumes or a database may have 57 characters",
             "shorten it",
         );
     };

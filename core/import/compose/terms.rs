@@ -4,7 +4,9 @@ use quorate_model::document::DocumentError;
 use quorate_model::spec::SERVICE_KEYS;
 
 /// The keys that have another name in a Compose file, apart from their section. The first match applies.
-const NAMES: [(&str, &str); 20] = [
+const NAMES: [(&str, &str); 22] = [
+    ("project_database", "database under x-quorate"),
+    ("uses_database", "database under x-quorate"),
     ("executor", "the kind"),
     ("labels", "host or empty under x-quorate"),
     ("placement", "deploy.placement"),

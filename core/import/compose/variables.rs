@@ -216,7 +216,10 @@ pub(super) fn parse_env_file(
         let scopes = [outer, &[&variables, earlier]].concat();
         let (assignment, after) =
             parse_statement(&Interpolation { context, at: &at, scopes: &scopes, is_secret: true }, rest)?;
-        if let Some((name, _)) = assignment.as_ref().filter(|(name, _)| name.starts_with("COMPOSE_")) {
+        if let Some((name, _)) = assignment
+            .as_ref()
+            .filter(|(name, _)| name.starts_with("COMPOSE_") || name.starts_with("DATABASE_"))
+        {
             context.setting_lines.borrow_mut().insert(name.clone(), line);
         }
         variables.extend(assignment);
@@ -243,6 +246,9 @@ pub(super) fn parse_raw_file(
         };
         if !is_storable_name(name) {
             return context.fail(at, "the line sets no variable", "write NAME=value");
+        }
+        if name.starts_with("DATABASE_") {
+            context.setting_lines.borrow_mut().insert(name.to_owned(), number);
         }
         context.count_bytes(&at, value.map_or(0, str::len))?;
         variables.extend(value.map(|value| (name.to_owned(), value.to_owned())));

@@ -76,7 +76,7 @@ impl ServiceChange<'_> {
         // The first line is judged by other functions. The cluster fills in the image's pin, and what a file leaves out.
         compare! {
             ServiceSpec, old, new;
-            free: project_database before_release uses_database recorded_role name group workload container assets state stack relations health
+            free: recorded_role name group workload container assets state stack relations health
                 image_pin runbook stop restart update starts_first overlaps;
             fixed:
                 labels "labels",
@@ -88,6 +88,9 @@ impl ServiceChange<'_> {
                 job "schedule" unless is_plain_job && old.job.is_some() == new.job.is_some(),
                 primary "primary",
                 database "database",
+                project_database "project_database",
+                before_release "before_release",
+                uses_database "uses_database" unless self.is_inherited(|other| other.uses_database == new.uses_database),
                 front "front",
                 route "route",
                 replicas "replicas" unless may_scale || !draft.has("replicas"),

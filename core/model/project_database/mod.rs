@@ -5,6 +5,7 @@
 
 pub mod orders;
 pub mod roles;
+pub mod variables;
 
 use std::collections::BTreeSet;
 use std::fmt;

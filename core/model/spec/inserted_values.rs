@@ -1,8 +1,8 @@
 //! Values that a node inserts into a container's texts at its start, so that no spec contains them.
 //!
-//! A service with a configuration `as: values` writes `${NAME}` for a value and `$$` for a dollar sign, in its command,
-//! entry point, variables, labels, health check, user and working directory. Whatever shows or stores a spec therefore
-//! has only these words.
+//! A service with a configuration `as: values` or with `uses_database` writes `${NAME}` for a value and `$$` for a dollar
+//! sign, in its command, entry point, variables, labels, health check, user and working directory. Whatever shows or
+//! stores a spec therefore has only these words.
 
 use std::fmt;
 
@@ -209,7 +209,7 @@ impl ServiceSpec {
     }
 
     pub fn has_inserted_values(&self) -> bool {
-        self.list_value_configs().next().is_some()
+        self.uses_database.is_some() || self.list_value_configs().next().is_some()
     }
 
     /// Empty unless the service is a container.
@@ -250,6 +250,7 @@ impl ServiceSpec {
     /// Replaces the references in a node's own copy of a spec. No error contains a value.
     pub fn insert_values(mut self, values: &SecretValues) -> Result<Self, String> {
         let plugins = self.required_plugins().count();
+        self.refer_to_database();
         self.set_texts(self.read_texts().insert_values(values)?);
         // A plugin runs on the host, and the rules for deploys have judged only the spec's own words.
         if self.required_plugins().count() > plugins {

@@ -42,6 +42,7 @@ mod ports;
 mod primary;
 mod private_ports;
 mod process;
+mod project_database;
 mod properties;
 mod protection;
 mod refused_key;

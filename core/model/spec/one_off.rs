@@ -56,6 +56,7 @@ impl ServiceSpec {
             })),
             image_pin: self.image_pin.clone(),
             assets: self.assets.clone(),
+            uses_database: self.uses_database.clone(),
             // As the first process, the shell would ignore other signals.
             stop: StopPolicy { signal: SIGKILL, grace: Millis(1_000), ..StopPolicy::DEFAULT },
             origin: self.origin.clone(),

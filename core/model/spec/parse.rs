@@ -7,7 +7,8 @@ use super::{
     ClusterFacts, ContainerEngine, ContainerOptions, ExecutorKind, HealthPolicy, MaxLoss, Placement,
     Priority, SERVICE_KEYS, ServiceSpec, StatePolicy, StopPolicy, Workload, address, assets, container,
     database, field_values, front, health, hooks, job, machine, misplaced, named_ports, placement, primary,
-    process, relation_rules, relations, resources, restart, service, stack, state, stop, unit, update,
+    process, project_database, relation_rules, relations, resources, restart, service, stack, state, stop,
+    unit, update,
 };
 use crate::document::{
     DocumentErrors, DocumentNode, DocumentValue, ErrorCollector, Field, Fields, parse_documents as parse_tree,
@@ -238,6 +239,7 @@ pub(super) fn parse_service_document(
     let spec = database::add_database(&map, spec)?;
     let spec = front::add_front(&map, spec)?;
     let spec = primary::add_primary(&map, spec, defaults.knows_auto_sync)?;
+    let spec = project_database::add_used_database(&map, spec)?;
     let mut spec = super::private_ports::add_listen(&map, spec)?;
     if let Some(field) = map.get("role").filter(|_| !is_job) {
         spec.recorded_role = super::role::parse_role(&field, spec.allows_either_role())?;
@@ -286,7 +288,7 @@ fn parse_stack_owner(root: &Field<'_>, defaults: &SpecDefaults) -> Option<Servic
     let placement = map.get("placement").map_or(Some(Placement::default()), |field| {
         placement::parse_placement(&field, |_, constraint| Some(constraint))
     })?;
-    Some(ServiceSpec {
+    let owner = ServiceSpec {
         group,
         stack: Some(stack.into()),
         state: StatePolicy { shared_paths: state::parse_shared_paths(&map)?, ..state },
@@ -296,7 +298,8 @@ fn parse_stack_owner(root: &Field<'_>, defaults: &SpecDefaults) -> Option<Servic
         health: HealthPolicy { min_uptime: Some(Millis(0)), ..HealthPolicy::default() },
         stop: StopPolicy { grace: Millis(1_000), ..StopPolicy::DEFAULT },
         ..plain
-    })
+    };
+    project_database::add_owner_keys(&map, owner)
 }
 
 fn parse_workload(map: &Fields<'_>, executor: ExecutorKind) -> Option<(Workload, ContainerOptions)> {

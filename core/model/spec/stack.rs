@@ -20,8 +20,19 @@ const SUFFIX: &str = ".stack";
 const COMMAND: [&str; 2] = ["/proc/self/exe", "hold-volumes"];
 const MAX_ITEMS: usize = 256;
 /// The top-level keys that the owner's file may have.
-pub(super) const OWNER_KEYS: [&str; 9] =
-    ["name", "group", "stack", "state", "placement", "priority", "on_isolation", "labels", "runbook"];
+pub(super) const OWNER_KEYS: [&str; 11] = [
+    "name",
+    "group",
+    "stack",
+    "state",
+    "placement",
+    "priority",
+    "on_isolation",
+    "labels",
+    "runbook",
+    "project_database",
+    "before_release",
+];
 
 /// What the newest file of a stack says that the stack consists of.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -180,6 +180,7 @@ fn taken_keys() -> BTreeSet<String> {
         "name: a\ndatabase: {kind: postgres}".to_owned(),
         "name: a\nfront: {role: single}\nlabels: {host: a.example}\nroute: {caddy: a}".to_owned(),
         "name: a.stack\nstack: {volumes: [{name: a}], folders: [{name: b, path: /srv/b}]}".to_owned(),
+        "name: a.stack\nstack: {}\nproject_database: {server: db}".to_owned(),
         format!("{RUN}address: {{ip: 10.0.0.50}}"),
         format!("{RUN}replicas: 3\nstate: {{dir: a}}\nprimary: {{hooks: [./hooks]}}"),
         "name: a\nexecutor: docker\nstate: {dir: a}\nspec: {image: a, volumes: [{name: a, target: /b}]}"

@@ -160,7 +160,7 @@ impl ForeignFiles {
         self.options.has_backup_repository = view.cluster.backup_repository.is_some();
         self.options.deployed = view
             .list_specs()
-            .filter(|spec| spec.group.is_some() || quorate_import::is_front(spec))
+            .filter(|spec| spec.group.is_some() || spec.database.is_some() || quorate_import::is_front(spec))
             .cloned()
             .collect();
     }

@@ -1,0 +1,146 @@
+//! The keys about a project's own database: `project_database` and `before_release` on the owner of a stack, and
+//! `uses_database` on a container.
+
+use std::collections::BTreeSet;
+
+use super::service::parse_group;
+use super::{ServiceSpec, Workload};
+use crate::document::{Field, Fields, KeyDoc, YamlMapBuilder, key, yaml_text};
+use crate::ids::GroupName;
+use crate::project_database::{BeforeRelease, DatabaseName, ProjectDatabase};
+
+const MAX_ITEMS: usize = 64;
+const MAX_EXTENSION_BYTES: usize = 63;
+const NAME_REMEDY: &str = "give the database another name, such as name: shop";
+const BEFORE_RELEASE_NAMES: [(&str, BeforeRelease); 2] =
+    [("nothing", BeforeRelease::Nothing), ("backup", BeforeRelease::Backup)];
+
+#[rustfmt::skip]
+pub(super) const KEYS: &[KeyDoc] = &[
+    key("project_database", "name or mapping", "none", "project_database: db", "For the service GROUP.stack: gives the project a database of its own in a PostgreSQL that Quorate runs. A name alone is that of the server").rank_last(),
+    key("project_database.server", "name", "required", "server: db", "The service with database: postgres that holds the database"),
+    key("project_database.name", "text", "the group's name", "name: shop", "Name of the database"),
+    key("project_database.extensions", "list", "none", "extensions: [pg_trgm]", "Extensions of PostgreSQL that are created in the database"),
+    key("project_database.adopt", "true or false", "`false`", "adopt: true", "Takes over an existing database of that name, instead of creating one"),
+    key("project_database.shared_with", "list", "none", "shared_with: [reports]", "Other projects that may use the database"),
+    key("before_release", "nothing or backup", "`nothing`", "before_release: backup", "For the service GROUP.stack: takes a backup before each release, so that a rollback can bring back the data too").rank_last(),
+    key("uses_database", "name", "none", "uses_database: shop", "For a container: the project whose database it uses. It gets DATABASE_URL, and ${DATABASE_HOST} and the other parts are inserted into its texts").rank_last(),
+];
+
+/// Reads the keys of a stack's owner.
+pub(super) fn add_owner_keys(map: &Fields<'_>, mut spec: ServiceSpec) -> Option<ServiceSpec> {
+    if let Some(field) = map.get("before_release") {
+        spec.before_release = field.parse_choice(&BEFORE_RELEASE_NAMES)?;
+    }
+    if let Some(field) = map.get("project_database") {
+        spec.project_database = Some(Box::new(parse_project_database(&field, spec.group.as_ref()?)?));
+    }
+    Some(spec)
+}
+
+/// Reads the key of any other service.
+pub(super) fn add_used_database(map: &Fields<'_>, mut spec: ServiceSpec) -> Option<ServiceSpec> {
+    if let Some(field) = map.get("project_database").or_else(|| map.get("before_release")) {
+        return field
+            .report_error("this key applies to a whole project", "move it to the service GROUP.stack");
+    }
+    let Some(field) = map.get("uses_database") else { return Some(spec) };
+    if !matches!(spec.workload, Workload::Container(_)) {
+        return field.report_error(
+            "only a container can use a project's database",
+            "write executor: docker, or remove this key",
+        );
+    }
+    spec.uses_database = Some(parse_group(&field)?);
+    Some(spec)
+}
+
+fn parse_project_database(field: &Field<'_>, project: &GroupName) -> Option<ProjectDatabase> {
+    let map = if field.is_scalar() { None } else { Some(field.parse_section()?) };
+    let get = |key: &str| map.as_ref()?.get(key);
+    let list = |key: &str| get(key).and_then(|field| field.parse_list(MAX_ITEMS)).unwrap_or_default();
+    let server = match &map {
+        Some(map) => map.require("server", "write server: db")?,
+        None => field.clone(),
+    };
+    let name = match get("name") {
+        Some(name) => name.parse_with(1_000, NAME_REMEDY, str::parse::<DatabaseName>),
+        None => match project.as_str().parse::<DatabaseName>() {
+            Ok(name) => Some(name),
+            Err(error) => field.report_error(error.to_string(), NAME_REMEDY),
+        },
+    };
+    let extensions = BTreeSet::from_iter(list("extensions").iter().filter_map(parse_extension));
+    let mut shared_with = BTreeSet::from_iter(list("shared_with").iter().filter_map(parse_group));
+    shared_with.remove(project);
+    Some(ProjectDatabase {
+        server: server.parse_with(256, "name a service with database: postgres", str::parse)?,
+        name: name?,
+        extensions,
+        adopts: get("adopt").map_or(Some(false), |field| field.parse_bool())?,
+        shared_with,
+    })
+}
+
+fn parse_extension(field: &Field<'_>) -> Option<String> {
+    field.parse_with(256, "list each extension by its name, as in [pg_trgm, uuid-ossp]", |name| {
+        let is_name = (1..=MAX_EXTENSION_BYTES).contains(&name.len())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
+        is_name.then(|| name.to_owned()).ok_or("this is not the name of an extension")
+    })
+}
+
+pub(super) fn insert_keys(out: &mut YamlMapBuilder, spec: &ServiceSpec) {
+    if let Some(database) = &spec.project_database {
+        let mut keys = YamlMapBuilder::default();
+        keys.insert("server", yaml_text(&database.server));
+        keys.insert("name", yaml_text(&database.name));
+        keys.insert_texts("extensions", &Vec::from_iter(&database.extensions));
+        keys.insert_flag("adopt", database.adopts);
+        keys.insert_texts("shared_with", &Vec::from_iter(&database.shared_with));
+        out.insert("project_database", keys.into_value());
+    }
+    let takes_backup = spec.before_release == BeforeRelease::Backup;
+    out.insert_if_some("before_release", takes_backup.then(|| yaml_text("backup")));
+    out.insert_if_some("uses_database", spec.uses_database.as_ref().map(yaml_text));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::one;
+    use super::super::{SpecDefaults, parse_service};
+
+    const OWNER: &str = "name: shop.stack\nstack: {services: [web]}\n";
+    const CONTAINER: &str = "group: shop\nexecutor: docker\nspec: {image: a}\nuses_database: shop\n";
+
+    #[test]
+    fn the_keys_read_back_from_their_text() {
+        let long = "project_database: {server: db, name: 'My \"shop\"', extensions: [uuid-ossp], adopt: true, \
+                    shared_with: [reports]}\nbefore_release: backup";
+        for text in [
+            format!("{OWNER}{long}"),
+            format!("{OWNER}project_database: db"),
+            format!("name: web\n{CONTAINER}"),
+            format!("job: mail\n{CONTAINER}"),
+        ] {
+            let spec = one(&text);
+            assert!(spec.project_database.is_some() || spec.uses_database.is_some(), "{text}");
+            assert_eq!(one(&spec.to_yaml()), spec);
+        }
+        let short = one(&format!("{OWNER}project_database: db")).project_database.unwrap();
+        assert_eq!((short.server.as_str(), short.name.as_str()), ("db", "shop"));
+    }
+
+    #[test]
+    fn a_key_on_the_wrong_kind_of_service_is_refused() {
+        for (text, path) in [
+            (format!("{OWNER}uses_database: shop"), "uses_database"),
+            (format!("name: web\n{CONTAINER}project_database: db"), "project_database"),
+            ("name: web\ngroup: shop\nspec: {command: [a]}\nuses_database: shop".to_owned(), "uses_database"),
+            (format!("{OWNER}project_database: {{server: db, name: template1}}"), "project_database.name"),
+        ] {
+            let errors = parse_service(&text, &SpecDefaults::default()).unwrap_err();
+            assert_eq!(errors.0[0].field, path, "{errors}");
+        }
+    }
+}
