@@ -12,7 +12,7 @@ use quorate_model::env_file::Variables;
 use quorate_model::spec::{SecretValues, TELLING_CHARS};
 
 use crate::build_request::BuildRequest;
-use crate::compose::replace_placeholders;
+use crate::compose::{ProjectCopy, replace_placeholders};
 use crate::configs::ImportedConfig;
 use crate::input::{ARCHIVE_ROOT, HostFile, ImportHost, ImportOptions, InputFile};
 use crate::names::{is_within, join_path};
@@ -156,6 +156,8 @@ pub(crate) struct ImportContext<'a> {
     pub missing_folders: RefCell<BTreeSet<String>>,
     pub inactive_services: RefCell<BTreeSet<String>>,
     pub origins: RefCell<ComposeOrigins>,
+    /// Set if the project starts on the backups of another.
+    pub copy: RefCell<Option<ProjectCopy>>,
     pub builds: RefCell<Vec<BuildRequest>>,
     pub skipped_builds: RefCell<BTreeSet<String>>,
     /// The paths of the host that stand in for paths of an archive, by the latter.
@@ -167,6 +169,7 @@ pub(crate) struct ImportContext<'a> {
     pub secret_lines: RefCell<BTreeMap<u32, SecretValues>>,
     /// The lines of files of variables that set a `COMPOSE_*` or `DATABASE_*` variable, by its name.
     pub setting_lines: RefCell<BTreeMap<String, u32>>,
+    unhidden_refusals: RefCell<Vec<DocumentError>>,
     /// By message, so that the notes of one kind become one line.
     notes: RefCell<BTreeMap<String, FoldedNote>>,
     pub files: RefCell<NumberedFiles>,
@@ -184,6 +187,8 @@ impl<'a> ImportContext<'a> {
             missing_folders: RefCell::default(),
             inactive_services: RefCell::default(),
             origins: RefCell::default(),
+            copy: RefCell::default(),
+            unhidden_refusals: RefCell::default(),
             builds: RefCell::default(),
             skipped_builds: RefCell::default(),
             kept_folders: RefCell::default(),
@@ -282,6 +287,14 @@ impl<'a> ImportContext<'a> {
 
     pub fn refuse(&self, at: impl Into<SourceKey>, message: impl Into<String>, remedy: impl Into<String>) {
         self.errors.push(at.into().describe(message.into(), remedy.into()));
+    }
+
+    /// Like [`Self::refuse`], for a remedy that has to be typed as it is shown. It may name hosts, databases and paths that
+    /// came from variables, and nothing else that did.
+    pub fn refuse_unhidden(&self, at: &SourceKey, message: String, remedy: String) {
+        let error = at.clone().describe(message, remedy);
+        self.unhidden_refusals.borrow_mut().push(error.clone());
+        self.errors.push(error);
     }
 
     /// Like [`Self::refuse`], for a function that then has no result.
@@ -401,6 +414,9 @@ impl<'a> ImportContext<'a> {
 
     /// A refusal quotes what it cannot read, and end up in the log of a CI job.
     fn hide_values(&self, mut error: DocumentError) -> DocumentError {
+        if self.unhidden_refusals.borrow().contains(&error) {
+            return error;
+        }
         for (line, values) in self.secret_lines.borrow().iter() {
             let least = if *line == error.line { MIN_HIDDEN_CHARS } else { TELLING_CHARS };
             hide_in_key(&mut error.field, values, least);

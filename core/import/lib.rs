@@ -122,6 +122,9 @@ pub fn import_files(
             }
         }
     }
+    if let Some(copy) = context.copy.take().filter(|_| context.errors.is_empty()) {
+        compose::check_copy(&context, &copy, &services);
+    }
     if let Some(rules) = options.restriction.as_ref().filter(|_| context.errors.is_empty()) {
         restriction::check_restriction(&context, rules, &services, &drafts);
     }

@@ -40,8 +40,11 @@ impl State {
     }
 
     /// What an instance of this service may lose unless it has a recent standby copy: by its own file, or else by the
-    /// cluster's setting.
+    /// cluster's setting. A stack that has only a database has nothing to lose.
     pub fn max_loss_of(&self, service: &ServiceName) -> MaxLoss {
+        if self.has_only_database(service) {
+            return MaxLoss::All;
+        }
         self.services.get(service).and_then(|record| record.spec.own_max_loss()).unwrap_or(self.max_loss)
     }
 
@@ -140,6 +143,8 @@ impl State {
         match (self.max_loss_of(&slot.service), home.node == *node) {
             (MaxLoss::Nothing, true) => Ok(DataSource::Generation(newest)),
             (MaxLoss::Nothing, false) => Err(&home.node),
+            // The node may have a folder that a restore has replaced, and that belongs to a replaced database.
+            (MaxLoss::All, false) if self.has_only_database(&slot.service) => Ok(DataSource::Empty),
             (MaxLoss::All, is_home) => Ok(DataSource::Local { newest: is_home.then_some(newest) }),
         }
     }

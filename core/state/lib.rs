@@ -27,6 +27,7 @@ mod data;
 mod data_backups;
 mod data_writers;
 mod database_backups;
+mod database_only_stacks;
 mod database_versions;
 mod delegated;
 mod deploy_turns;

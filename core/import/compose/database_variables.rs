@@ -187,7 +187,7 @@ impl ComposeProject<'_> {
                  to start with an empty one, {removal}"
             ),
         };
-        context.refuse(origin, message, remedy);
+        context.refuse_unhidden(origin, message.to_owned(), remedy);
     }
 }
 

@@ -11,6 +11,8 @@ pub(super) const EXTENSION: &str = "x-quorate";
 const FOLDERS_KEY: &str = "folders_as_volumes";
 pub(super) const DATABASE_KEY: &str = "database";
 pub(super) const BEFORE_RELEASE_KEY: &str = "before_release";
+/// Lists what a copy of a project may share with its original.
+pub(super) const COPY_KEY: &str = "copy_may_share";
 /// The keys that a job's file has too.
 pub(super) const JOB_KEYS: [&str; 5] = ["schedule", "time_zone", "timeout", "overlap", "retries"];
 const SERVICE_KEYS: [&str; 9] =
@@ -21,7 +23,7 @@ pub(super) const ROUTE_KEYS: [&str; 6] =
 /// It limits the run of a job, or the answer of a service with a host name.
 pub(super) const TIMEOUT_KEY: &str = "timeout";
 pub(super) const PAGE_KEY: &str = "maintenance_page";
-const KEYS: [&str; 29] = [
+const KEYS: [&str; 30] = [
     "role",
     "copies",
     "max_loss",
@@ -46,6 +48,7 @@ const KEYS: [&str; 29] = [
     FOLDERS_KEY,
     DATABASE_KEY,
     BEFORE_RELEASE_KEY,
+    COPY_KEY,
     "schedule",
     "time_zone",
     "timeout",
@@ -77,8 +80,9 @@ impl<'a> ProjectExtension<'a> {
                     remedy,
                 );
             }
-            for misplaced in
-                [DATABASE_KEY, BEFORE_RELEASE_KEY].iter().filter_map(|key| extension.find_own(name, key))
+            for misplaced in [DATABASE_KEY, BEFORE_RELEASE_KEY, COPY_KEY]
+                .iter()
+                .filter_map(|key| extension.find_own(name, key))
             {
                 let remedy = format!("move it to {EXTENSION} at the top of the file");
                 context.refuse(misplaced, "this key applies to the whole project", remedy);

@@ -3,6 +3,7 @@
 mod archive_data;
 mod builds;
 mod commands;
+mod copies;
 mod database;
 mod database_variables;
 mod environment;
@@ -48,6 +49,7 @@ use std::collections::BTreeMap;
 
 use quorate_model::document::Field;
 
+pub(crate) use self::copies::{ProjectCopy, check_copy};
 use self::database::DatabaseKey;
 pub(crate) use self::database_variables::replace_placeholders;
 use self::extension_keys::ProjectExtension;
@@ -100,6 +102,7 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
     context.inactive_services.borrow_mut().extend(inactive.iter().map(|(name, _)| project.qualify(name)));
     project.extension = ProjectExtension::read(context, &root, &written);
     project.database = DatabaseKey::read(context, &project.name, &project.extension);
+    *context.copy.borrow_mut() = project.read_copy();
     for replaced in &replaced_variables {
         project.judge_replaced_variable(replaced);
     }

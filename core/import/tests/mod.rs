@@ -2,7 +2,9 @@
 
 mod archives;
 mod compose;
+mod copies;
 mod crontab;
+mod database;
 mod failover;
 mod folder_volumes;
 mod own_folders;

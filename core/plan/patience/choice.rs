@@ -122,7 +122,10 @@ fn find_own_response(
     if state.bound_node(slot).is_some() || !state.nodes.iter().any(may_host) {
         return MajorityResponse::Waits(KeepReason::OnlyNode);
     }
-    if spec.state.dir.is_none() || state.data_home(slot).is_none_or(|home| home.node != *node) {
+    if spec.state.dir.is_none()
+        || state.has_only_database(&spec.name)
+        || state.data_home(slot).is_none_or(|home| home.node != *node)
+    {
         MajorityResponse::FailsOver(Millis(0))
     } else if uses_standby || state.max_loss_of(&spec.name) == MaxLoss::All {
         MajorityResponse::FailsOver(blip)

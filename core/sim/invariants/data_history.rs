@@ -201,7 +201,8 @@ impl DataHistory {
                 // A front orders its certificates again, so nobody is asked about those that a failover leaves behind.
                 let is_front =
                     state.services.get(&slot.service).is_some_and(|service| service.spec.front.is_some());
-                let is_replaceable = is_front && may_lose && data.choice.is_none();
+                let is_replaceable = (is_front && may_lose && data.choice.is_none())
+                    || state.continues_without_files(slot, pending);
                 let is_return =
                     left.any(|home| chosen == Some((home.node.clone(), home.marked_generation())));
                 // Below level 16, a return to data that were left behind gives up what was written since.

@@ -352,7 +352,10 @@ impl EntryApplier<'_> {
         };
         self.end_count(slot, self.state.data_home(slot).is_some_and(|home| !holds(home)));
         self.restart_copy_count(slot, &pending.node, takes_standby_copy);
-        self.follow_steps(slot, &pending, base);
+        let has_no_files = self.state.continues_without_files(slot, &pending);
+        if !has_no_files {
+            self.follow_steps(slot, &pending, base);
+        }
         self.confirm_database(slot, generation);
         let takeover = self.settle_takeover(slot, &pending);
         self.resume_backups(slot, generation);
@@ -376,7 +379,7 @@ impl EntryApplier<'_> {
         data.pending = None;
         data.choice.take_if(|choice| choice.token <= generation && pending.chosen_by.is_some());
         let mut note = None;
-        if let Some(left) = left.filter(|_| !is_erased) {
+        if let Some(left) = left.filter(|_| !is_erased && !has_no_files) {
             let returned = data.displaced.iter().position(|displaced| holds(&displaced.home));
             returned.into_iter().for_each(|index| drop(data.displaced.remove(index)));
             let node = &pending.node;

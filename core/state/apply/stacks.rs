@@ -262,6 +262,22 @@ impl EntryApplier<'_> {
                 record.image_paths.entry(name_image(&member.spec)).or_default().insert(at.path);
             }
         }
+        if self.state.is_first_image_volume(owner, found) {
+            for at in found.keys().filter_map(|name| MountPoint::of_image_volume(name)).take(MAX_KEPT_VOLUMES)
+            {
+                let mut members = self.state.list_stack_members(owner).into_iter();
+                let member = members.find(|it| it.spec.name.name_within(owner) == at.service);
+                record
+                    .image_paths
+                    .entry(member.map(|it| name_image(&it.spec)).unwrap_or_default())
+                    .or_default();
+            }
+            let text = format!(
+                "an image of {} has a VOLUME, so the project has files now, and its failover needs a copy of them",
+                owner.stack_name()
+            );
+            self.emit_data_note(slot, Severity::Notice, text);
+        }
         self.state.stacks.insert(owner.clone(), record);
         Ok(Reply::Accepted)
     }

@@ -12,7 +12,8 @@ use super::data::DataHome;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StackRecord {
     pub ledger: VolumeLedger,
-    /// The `VOLUME`s in which data were found, by the name of the image without its tag.
+    /// The `VOLUME`s in which data were found, by the name of the image without its tag. A stack that had only a
+    /// database also has an entry for an image whose `VOLUME`s are all empty.
     pub image_paths: BTreeMap<String, BTreeSet<String>>,
     /// The state folders that the services had before the stack owned their volumes. Their backups stay readable.
     pub former_folders: Vec<FormerFolder>,

@@ -69,7 +69,9 @@ fn report_volumes(
     let erased =
         erase_volumes(&folder, |name| stack.ledger.volumes.get(name).is_some_and(|kept| kept.is_erasing));
     let found = find_volumes(&folder)?;
-    if state.build_ledger_with(owner, &found).as_ref() != Some(&stack.ledger) {
+    if state.build_ledger_with(owner, &found).as_ref() != Some(&stack.ledger)
+        || state.is_first_image_volume(owner, &found)
+    {
         context.record_change(&slot, DataChange::RecordVolumes { generation: home.generation, found });
     }
     Ok(erased?)

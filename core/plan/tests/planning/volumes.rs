@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use quorate_formats::spec::RunDigest;
+use quorate_model::asset::ConfigBody;
 use quorate_model::data::MaxLoss;
 use quorate_model::data_backup::WantedBackup;
+use quorate_model::env_file::EnvSyntax;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{Health, InstanceNote};
 use quorate_model::spec::ExecutorKind;
 use quorate_model::standby::{CopyLag, StandbyCopy, StandbyReport};
 use quorate_model::units::{Millis, WallMs};
-use quorate_state::command::{Command, DataChange, JobAction, RunStep};
+use quorate_state::command::{AssetChange, Command, DataChange, JobAction, RunStep};
 use quorate_state::plan_report::WaitCause;
 use quorate_state::{MigrationPhase, Reply};
 
@@ -267,5 +269,46 @@ fn a_stack_does_not_fail_over_while_the_run_of_a_job_may_write() {
         world.pass(wait);
         world.settle();
         assert_eq!(world.state.has_generation_ended(&slot("shop.stack/0"), generation), has_ended);
+    }
+}
+
+/// A stack on n2 that has a database and no volume.
+fn start_database_stack() -> World {
+    let mut world = docker_world();
+    world.ask(Command::RaiseLevel { to: FeatureLevel::V0_14 });
+    let body = ConfigBody { bytes: b"a".to_vec(), sealed_by: None, env_syntax: EnvSyntax::Literal };
+    let put = AssetChange::PutConfig { body: Arc::new(body), replaces: None, is_held: false };
+    world.ask(Command::ChangeAsset("password".parse().unwrap(), put));
+    world.ask(world.deploy_whole("name: db\nreplicas: 0\ndatabase: {kind: postgres, password: password}"));
+    let owner = "name: shop.stack\nstack: {services: [shop-web]}\nproject_database: db";
+    world.ask(world.deploy_whole(&format!("{owner}\n{ON_N2}")));
+    world.settle();
+    assert_eq!(world.at("shop.stack/0"), "n2");
+    world
+}
+
+#[test]
+fn a_stack_with_only_a_database_fails_over_and_leaves_nothing_to_decide() {
+    let mut world = start_database_stack();
+    lose_n2(&mut world);
+    let now = world.at("shop.stack/0");
+    assert!(!["", "n2"].contains(&now.as_str()));
+    let data = world.state.data.get(&slot("shop.stack/0")).unwrap();
+    assert_eq!(data.home.as_ref().unwrap().node, node(&now));
+    assert_eq!(data.displaced, []);
+}
+
+#[test]
+fn a_stack_with_a_database_waits_for_the_volume_of_an_image_even_if_that_was_empty() {
+    for has_entries in [false, true] {
+        let mut world = start_database_stack();
+        let stack = slot("shop.stack/0");
+        let generation = world.state.data_home(&stack).unwrap().generation;
+        let found = [("web.image-data".to_owned(), has_entries)].into();
+        assert!(world.state.is_first_image_volume(&stack.service, &found));
+        world.ask(Command::ChangeData(stack, DataChange::RecordVolumes { generation, found }));
+        lose_n2(&mut world);
+        assert_eq!(world.at("shop.stack/0"), "");
+        assert!(world.waits("shop.stack/0").iter().any(|cause| matches!(cause, WaitCause::Data { .. })));
     }
 }
