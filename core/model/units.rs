@@ -239,6 +239,23 @@ pub fn read_size(text: &str) -> Option<(f64, Option<u64>)> {
 #[serde(transparent)]
 pub struct CpuMillis(pub u32);
 
+/// Formats a number of bytes in binary units.
+pub fn format_bytes(count: u64) -> String {
+    let units = ["B", "KiB", "MiB", "GiB", "TiB"];
+    let mut value = count;
+    let mut rest = 0;
+    let mut unit = 0;
+    while value >= 1024 && unit + 1 < units.len() {
+        rest = value % 1024;
+        value /= 1024;
+        unit += 1;
+    }
+    match rest * 10 / 1024 {
+        0 => format!("{value} {}", units[unit]),
+        tenth => format!("{value}.{tenth} {}", units[unit]),
+    }
+}
+
 impl fmt::Display for CpuMillis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&format!("{}.{:02}", self.0 / 1000, self.0 % 1000 / 10))

@@ -7,11 +7,11 @@ use std::fmt;
 use std::ops::Deref;
 
 use quorate_model::data_backup::WantedBackup;
-use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId, Token, Version};
+use quorate_model::ids::{GroupName, NodeId, OperationId, ServiceName, SlotId, Token, Version};
 use quorate_model::spec::RefusedKey;
 use serde::{Deserialize, Serialize};
 
-use crate::command::{JobAction, RolloutAction};
+use crate::command::{DatabaseAction, JobAction, RolloutAction};
 
 /// Something that an operator does to change the cluster. It is displayed as its command line, if it has one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,6 +56,7 @@ pub enum Act {
     KeepData(SlotId),
     /// Lets a release keep running on data that do not have its steps.
     AcceptSteps(SlotId),
+    SteerDatabase(GroupName, DatabaseAction),
 }
 
 /// Refusals are stored with these words, so a change to them needs a feature level.
@@ -85,6 +86,7 @@ impl fmt::Display for Act {
             Self::RollBack(service, Some(version)) => format!("rollback {service} --to {version}"),
             Self::SteerRollout(service, action) => format!("rollout {} {service}", action.name()),
             Self::SteerJob(job, action) => action.to_command_line(job),
+            Self::SteerDatabase(project, action) => action.to_command_line(project),
             Self::ForcePrimary(service) => format!("switchover {service} --accept-loss"),
             Self::PromoteEmpty(service, node) => format!("switchover {service} --to {node} --accept-loss"),
             Self::Migrate(slot, None) => format!("migrate {slot}"),

@@ -79,6 +79,7 @@ impl State {
         // Data without a record are from before the rules, and count as an admin's.
         let state_of_data = match former {
             _ if reported.services.contains(name) => "a node still keeps its data",
+            _ if self.find_owned_database(name).is_some() => "a server still keeps its database",
             Some(_) if !reported.is_complete => "a node that has not reported may still keep its data",
             Some(former) if now.0 < former.at.0.saturating_add(REPORT_DELAY_MS) => {
                 "it was deleted less than a minute ago, so a node may still keep its data"

@@ -28,6 +28,7 @@ mod data_backups;
 mod data_writers;
 mod database_backups;
 mod database_only_stacks;
+mod database_duties;
 mod database_versions;
 mod delegated;
 mod deploy_turns;
@@ -56,6 +57,7 @@ mod patience;
 mod plain_texts;
 mod ports;
 mod prerequisites;
+mod project_databases;
 mod project_forms;
 mod purges;
 mod quotas;
@@ -164,6 +166,9 @@ pub use records::part_scope::PartScope;
 pub use records::patience::{PatienceChange, PatienceRecord, SlotPatience};
 pub use records::placement::{Hold, NodeSlots, SlotPorts};
 pub use records::plain_texts::{FormSecret, ReferringForm};
+pub use records::project_databases::{
+    DatabasePresence, DatabaseTenure, LoginRecord, PasswordRotation, ProjectDatabaseRecord, SealedPassword,
+};
 pub use records::recovery::RecoveryRecord;
 pub use records::release_trials::{ReleaseTrial, SiteBaseline, TrialWriter, WriterStage};
 pub use records::releases::{
@@ -313,6 +318,8 @@ pub struct State {
     pub stacks: RecordTable<ServiceName, StackRecord>,
     /// The versions of each project's database, by the service that owns the stack's volumes.
     pub database_versions: RecordTable<ServiceName, DatabaseVersions>,
+    /// The database of each project that owns one.
+    pub project_databases: RecordTable<GroupName, ProjectDatabaseRecord>,
     /// Orders to erase the data of deleted services, by service.
     pub purges: RecordTable<ServiceName, PurgeRecord>,
     /// The services that were deleted while a node had rules for operators.

@@ -14,7 +14,7 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::operator_rules::OperatorRules;
 use quorate_model::spec::{ServiceSpec, StackSpec};
 
-use crate::command::{Command, Influence};
+use crate::command::{Command, DatabaseAction, Influence};
 use crate::{NodeRecord, OperationKind, RollbackValues, State, slot_range};
 
 /// Why a non-admin may not do something.
@@ -123,6 +123,7 @@ impl OperatorCheck<'_> {
                 }
                 _ => Ok(()),
             },
+            Influence::Database(project, action) => self.check_database_action(project, action),
             Influence::Config(name) => {
                 self.check_not_cluster_secret(name)?;
                 self.check_project_secret(name)?;
@@ -139,6 +140,7 @@ impl OperatorCheck<'_> {
         if known.is_some_and(|record| record.is_deployed_as(spec) && !record.stopped) {
             return Ok(());
         }
+        self.check_gained_database(spec)?;
         if self.state.extends_backed_up_stack(spec) {
             self.check_released(&spec.name)?;
         } else {
@@ -171,6 +173,49 @@ impl OperatorCheck<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The server creates and adopts databases as its superuser, and an extension may run code there. A container that gets
+    /// the password of a project is trusted like the other services of that project.
+    fn check_gained_database(&self, spec: &ServiceSpec) -> Result<(), OperatorDenial> {
+        let Some(project) = &spec.group else { return Ok(()) };
+        if let Some(wanted) = &spec.project_database {
+            let is_granted = self.state.project_databases.get(project).is_some_and(|record| {
+                let known = &record.wanted;
+                (&wanted.server, &wanted.name) == (&known.server, &known.name)
+                    && wanted.extensions.is_subset(&known.extensions)
+                    && wanted.shared_with.is_subset(&known.shared_with)
+                    && (!wanted.adopts || known.adopts)
+            });
+            if !is_granted {
+                self.check_service(&wanted.server).map_err(|denial| OperatorDenial {
+                    because: format!(
+                        "{project} asks {} for a database, and {}",
+                        wanted.server, denial.because
+                    ),
+                    remedy: "an admin has to deploy the first release with this x-quorate.database",
+                })?;
+            }
+        }
+        let known = self.state.services.get(&spec.name);
+        if spec.uses_database.is_none() || known.is_some_and(|it| it.spec.uses_database == spec.uses_database)
+        {
+            return Ok(());
+        }
+        let fellows = self.state.services.values().filter(|other| other.spec.group.as_ref() == Some(project));
+        fellows.map(|other| &other.spec.name).try_for_each(|name| self.check_released(name))
+    }
+
+    fn check_database_action(
+        &self,
+        project: &GroupName,
+        action: DatabaseAction,
+    ) -> Result<(), OperatorDenial> {
+        let Some(record) = self.state.project_databases.get(project) else { return Ok(()) };
+        if action == DatabaseAction::Disown {
+            self.check_service(&record.wanted.server)?;
+        }
+        ServiceName::of_stack(project.as_str()).map_or(Ok(()), |stack| self.check_released(&stack))
     }
 
     /// A service may keep a project's secret that an admin has given it, but gets no other.
@@ -318,6 +363,7 @@ impl OperatorCheck<'_> {
         let Ok(spec) = self.state.spec_for_asked_rollback(name, to, values) else { return Ok(()) };
         self.check_spec(&spec)?;
         self.check_group_network(&spec)?;
+        self.check_gained_database(&spec)?;
         self.check_gained_project_secrets(&spec)
     }
 

@@ -58,6 +58,10 @@ impl State {
         for slot in self.copy_trust.changed_keys(&earlier.copy_trust) {
             nodes.extend(self.standby_nodes(slot).iter().chain(self.find_data_node(slot)).cloned());
         }
+        for project in self.project_databases.changed_keys(&earlier.project_databases) {
+            let server = self.project_databases.get(project).map(|record| &record.wanted.server);
+            nodes.extend(server.and_then(|name| self.find_writable_primary(name)).map(|it| it.node.clone()));
+        }
         // A standby node measures the loss of its copy up to the moment at which it sees the claim ended.
         let changed = self.slots.changed_keys(&earlier.slots).chain(self.data.changed_keys(&earlier.data));
         for slot in changed.chain(self.standbys.changed_keys(&earlier.standbys)) {
@@ -170,9 +174,11 @@ impl PartSource {
         let data = whole.data.select(with_members.iter().copied());
         nodes.copy_from(&whole.nodes, data.values().filter_map(|data| Some(&data.home.as_ref()?.node)));
         nodes.copy_from(&whole.nodes, peers.chain([node]));
+        let project_databases = whole.project_databases.select(whole.list_concerned_databases(&services));
+        let mut primaries = whole.primaries.select(services.keys());
+        primaries.copy_from(&whole.primaries, project_databases.values().map(|record| &record.wanted.server));
         // A replica needs the addresses of its primary's node on all segments.
-        let primaries = services.keys().filter_map(|name| whole.primaries.get(name)?.serving());
-        nodes.copy_from(&whole.nodes, primaries.map(|holder| &holder.node));
+        nodes.copy_from(&whole.nodes, primaries.values().filter_map(|record| Some(&record.serving()?.node)));
         let jobs = whole.jobs.select(services.keys());
         let runs = jobs.keys().flat_map(|job| whole.open_runs_of(job)).map(|(key, _)| key);
         let mut part = State {
@@ -198,7 +204,8 @@ impl PartSource {
             }),
             lost_data: whole.lost_data.select(data.keys()),
             holds: whole.holds.select(services.keys()),
-            primaries: whole.primaries.select(services.keys()),
+            primaries,
+            project_databases,
             releases: whole.select_releases(&services),
             scope: Some(scope.clone()),
             services,
@@ -209,6 +216,9 @@ impl PartSource {
         };
         self.add_assets(&mut part);
         part.services.copy_from(&whole.services, self.common.services.keys());
+        // A start needs the port of its database's server, and none of that server's secrets.
+        let servers = part.project_databases.values().map(|record| &record.wanted.server);
+        part.services.copy_from(&whole.services, servers);
         part
     }
 

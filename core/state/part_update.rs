@@ -76,6 +76,8 @@ pub struct PartUpdate {
     copy_histories: RowChanges<SlotId, super::CopyHistory>,
     #[serde(deserialize_with = "deserialize_trailing")]
     database_versions: RowChanges<ServiceName, super::DatabaseVersions>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    project_databases: RowChanges<quorate_model::ids::GroupName, super::ProjectDatabaseRecord>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -117,6 +119,7 @@ impl PartUpdate {
             purges: part.purges.changes_since(&sent.purges),
             tokens: part.tokens.changes_since(&sent.tokens),
             primaries: part.primaries.changes_since(&sent.primaries),
+            project_databases: part.project_databases.changes_since(&sent.project_databases),
             holds: part.holds.changes_since(&sent.holds),
             jobs: part.jobs.changes_since(&sent.jobs),
             open_runs: part.open_runs.changes_since(&sent.open_runs),
@@ -164,6 +167,7 @@ impl PartUpdate {
         part.purges.apply_changes(self.purges);
         part.tokens.apply_changes(self.tokens);
         part.primaries.apply_changes(self.primaries);
+        part.project_databases.apply_changes(self.project_databases);
         part.holds.apply_changes(self.holds);
         part.jobs.apply_changes(self.jobs);
         part.open_runs.apply_changes(self.open_runs);

@@ -112,6 +112,7 @@ sections! {
     117 step_histories Written::IfUsed,
     60 stacks Written::IfUsed,
     141 database_versions Written::IfUsed,
+    140 project_databases Written::IfUsed,
     61 backup_requests Written::IfUsed,
     63 data_backups Written::IfUsed,
     123 backup_moments Written::IfUsed,

@@ -54,7 +54,10 @@ impl State {
     }
 
     /// The versions of a service that run or may start.
-    fn list_live_specs<'a>(&'a self, service: &'a ServiceRecord) -> impl Iterator<Item = &'a ServiceSpec> {
+    pub(crate) fn list_live_specs<'a>(
+        &'a self,
+        service: &'a ServiceRecord,
+    ) -> impl Iterator<Item = &'a ServiceSpec> {
         let name = &service.spec.name;
         let running = self.claims_of(name).map(|(_, claim)| claim.version);
         let versions = running.chain(self.kept_version(&self.first_replica(service)));

@@ -2,7 +2,8 @@
 
 use quorate_host::beneath::OpenFolder;
 use quorate_model::database::DatabaseKind;
-use quorate_model::ids::{InstanceId, NodeId, ServiceName, SlotId};
+use quorate_model::ids::{GroupName, InstanceId, NodeId, ServiceName, SlotId};
+use quorate_model::project_database::access::DatabaseAccess;
 use quorate_model::project_database::orders::{DatabaseAnswer, DatabaseRequest};
 use quorate_model::room::CopyRoom;
 
@@ -19,6 +20,9 @@ pub trait DatabaseTools: Sync {
 
     /// Has the server's primary carry out an order, on whichever node it runs.
     fn order_database(&self, server: &ServiceName, request: &DatabaseRequest) -> DatabaseAnswer;
+
+    /// How a client on this node connects to the project's database now.
+    fn find_database_access(&self, project: &GroupName) -> anyhow::Result<DatabaseAccess>;
 
     /// The room that another node has reported. An agent gets no such reports.
     fn find_room_on(&self, node: &NodeId) -> Option<CopyRoom>;

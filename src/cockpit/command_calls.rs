@@ -186,6 +186,9 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::AdvanceClusterBackup(_)
         | Command::SeparateValues(..)
         | Command::ReserveVariables(_)
+        | Command::SteerDatabase(..)
+        | Command::ReportDatabaseDuty(..)
+        | Command::ExpireDatabase(..)
         | Command::ChangePatience(_)
         | Command::SetOnFailure { .. }
         | Command::Silence { .. }

@@ -3,6 +3,8 @@
 //! The database belongs to the project's stack, as its volumes do: it is in the same backup, and a restore replaces both.
 //! Its files stay with the server, which replicates them. [`orders`] has what the cluster asks of that server.
 
+pub mod access;
+pub mod faults;
 pub mod orders;
 pub mod roles;
 pub mod variables;

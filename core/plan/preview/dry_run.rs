@@ -25,6 +25,7 @@ use crate::preview::consequences::{
 };
 use crate::preview::container_notes::{Arrival, TargetChoice, list_container_notes};
 use crate::preview::data_lines::{ReportedFolders, explain_passed_over_nodes, find_chosen_target};
+use crate::preview::database_duties::complete_database_duties;
 use crate::preview::forecast::{
     advance_time, age_watched_instances, as_leader, change_growing_lags, complete_all_work,
     forecast_verdicts, hear_alive_nodes, with_leader,
@@ -358,6 +359,7 @@ impl Forecast {
                 forecast.waiting.push(ForeseenLine::new(StepKind::Other, describe_unforeseen(true)));
                 break;
             }
+            complete_database_duties(&mut state, at);
             let next =
                 planner.next_plan(&state, &simulated, &forecast_verdicts(&before, &state, verdicts, after));
             if next.commands.is_empty() {

@@ -4,6 +4,7 @@ pub(crate) mod command_lines;
 pub(crate) mod consequences;
 pub(crate) mod container_notes;
 pub(crate) mod data_lines;
+pub(crate) mod database_duties;
 pub(crate) mod dry_run;
 pub(crate) mod forecast;
 pub(crate) mod forecast_copies;

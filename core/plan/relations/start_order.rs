@@ -2,7 +2,7 @@
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::spec::{ServiceRole, ServiceSpec};
-use quorate_state::plan_report::{RelationWait, Throttle, Unreadiness, WaitCause, WaitReason};
+use quorate_state::plan_report::{DatabaseWait, RelationWait, Throttle, Unreadiness, WaitCause, WaitReason};
 use quorate_state::{Claim, MigrationPhase, ServiceRecord};
 
 use super::node_filter::list_host_nodes;
@@ -67,6 +67,7 @@ pub(crate) fn explain_unmet(ctx: &PlanContext<'_>, spec: &ServiceSpec, node: &No
     relations
         .prerequisites()
         .find_map(|other| explain_unready(ctx, spec, other, relations.is_with(other).then_some(node)))
+        .or_else(|| ctx.state.find_database_wait(spec).map(DatabaseWait::into_cause))
 }
 
 /// Why a keeper waits for a step that has to finish first.

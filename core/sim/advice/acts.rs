@@ -159,6 +159,7 @@ fn build_command(act: Act, state: &State, hosts: &[SimHost]) -> Option<Command> 
             let replica = state.services.get(&service).map(|record| state.first_replica(record));
             Command::Migrate { slot: replica.unwrap_or_else(|| service.first_slot()), to: None, parent: None }
         }
+        Act::SteerDatabase(project, action) => Command::SteerDatabase(project, action),
         Act::Cancel(operation) => Command::CancelOperation { operation },
         Act::UseCopy(slot, node, named) => {
             let generation = named.or_else(|| find_first_copy(state, hosts, &slot, &node))?;
@@ -196,6 +197,7 @@ pub(super) fn find_kind(act: &Act) -> CoverageEvent {
         | Act::Unhold(_)
         | Act::SteerJob(..)
         | Act::ForcePrimary(_)
+        | Act::SteerDatabase(..)
         | Act::PromoteEmpty(..) => CoverageEvent::AdviceOnServices,
         Act::RollBack(..)
         | Act::SteerRollout(..)

@@ -114,6 +114,9 @@ impl OperatorCommand {
             | Command::AdvanceClusterBackup(_)
             | Command::SeparateValues(..)
             | Command::ReserveVariables(_)
+            | Command::SteerDatabase(..)
+            | Command::ReportDatabaseDuty(..)
+            | Command::ExpireDatabase(..)
             | Command::RecordBackup { .. }
             | Command::RecordIncident(_)
             | Command::TrackIncident(_)

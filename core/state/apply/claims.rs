@@ -72,6 +72,9 @@ impl EntryApplier<'_> {
         self.check_membership(service, *version)?;
         if operation.is_none() {
             self.check_release_turn(slot, *version)?;
+            if let Some(wait) = self.state.find_database_wait(service.spec_of(*version)) {
+                return refuse(format!("{slot} cannot start: {wait}"), "look again");
+            }
         }
         let is_newest = *version == service.version;
         if service.exclusive {

@@ -174,6 +174,7 @@ impl EntryApplier<'_> {
                 self.state.data.update(&member, |data| data.choice = Some(choice));
             }
         }
+        self.state.doubt_project_databases(Some(name));
         self.state.primaries.update(name, |record| record.begin_with_seed(seed.clone(), token));
         let text =
             format!("{name} is restored on {seed}; the other members put their data aside and copy it");

@@ -19,6 +19,7 @@ mod data_moves;
 #[cfg(test)]
 mod database_backup_tests;
 mod database_backups;
+mod database_duties;
 #[cfg(test)]
 mod database_version_tests;
 mod database_versions;
@@ -64,6 +65,9 @@ mod operations;
 mod operator_tests;
 mod patience;
 mod primaries;
+#[cfg(test)]
+mod project_database_tests;
+mod project_databases;
 #[cfg(test)]
 mod project_form_tests;
 #[cfg(test)]
@@ -220,6 +224,7 @@ impl State {
                 }
             })
             .collect();
+        entry.advance_rotations();
         entry.update_names(&earlier_services);
         if entry.state.services.hash() != earlier_services.hash() {
             entry.lapse_with_services();
@@ -344,6 +349,9 @@ impl EntryApplier<'_> {
                 self.all_or_nothing(|entry, _| entry.separate_values(service, versions))
             }
             Command::ReserveVariables(name) => self.reserve_variables(name),
+            Command::SteerDatabase(project, action) => self.steer_database(project, *action),
+            Command::ReportDatabaseDuty(duty, outcome) => self.record_database_duty(duty, outcome),
+            Command::ExpireDatabase(project, deleted_at) => self.expire_database(project, *deleted_at),
             Command::ChangeDelegation(step) => self.change_delegation(step),
             Command::DeployWithData { specs, data } => self.deploy_with_data(specs, data),
             Command::DeployRelease { specs, order } => self.deploy_release(specs, order),
@@ -400,6 +408,9 @@ impl EntryApplier<'_> {
             | Command::ChangeAsset(..)
             | Command::SeparateValues(..)
             | Command::ReserveVariables(_)
+            | Command::SteerDatabase(..)
+            | Command::ReportDatabaseDuty(..)
+            | Command::ExpireDatabase(..)
             | Command::ChangeDelegation(_)
             | Command::ChangePatience(_)
             | Command::AdvanceClusterBackup(_)

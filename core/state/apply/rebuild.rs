@@ -72,6 +72,7 @@ impl State {
             state.moved_pins.update(name, |moved| moved.undo = None);
         }
         state.record_lost_data(self);
+        state.doubt_project_databases(None);
         state.begin_on_one_host(at);
         for (name, service) in self.services.iter() {
             // A drill must not take the address of the real site, nor do its scheduled work a second time.

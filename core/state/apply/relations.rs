@@ -27,6 +27,7 @@ impl EntryApplier<'_> {
             }
             Command::DeployRelease { specs, .. } => self.check_deployed_relations(specs),
             Command::DeleteService { service } | Command::PurgeService { service } => {
+                self.check_databases_may_go(service, matches!(command, Command::PurgeService { .. }))?;
                 self.check_not_required(service)
             }
             Command::Scale { service, .. } if self.state.node_slots.contains_key(service) => Err(refused(

@@ -370,6 +370,7 @@ impl EntryApplier<'_> {
         self.change_service(name, |record| record.deleting = true);
         self.end_rollouts(name, &OperationResult::Released(format!("{name} is being deleted")));
         self.emit_event(Event::ServiceDeleting(name.clone()));
+        self.keep_deleted_database(name);
         self.update_address_holder(name);
         self.stop_runs(name, |_, _| true, &RunOutcome::Cancelled.with_detail(format!("{name} is deleted")));
         self.forget_deleted_service(name);
@@ -388,6 +389,7 @@ impl EntryApplier<'_> {
             }
         }
         self.emit_event(Event::DataPurged(name.clone()));
+        self.purge_databases(name);
         self.forget_stacks_without_data();
         if self.state.services.contains_key(name) { self.delete_service(name) } else { Ok(Reply::Accepted) }
     }

@@ -26,6 +26,8 @@ impl EntryApplier<'_> {
     ) -> CommandResult {
         let is_concerned = |spec: &Arc<ServiceSpec>| {
             spec.group.is_some()
+                || spec.project_database.is_some()
+                || spec.uses_database.is_some()
                 || spec.labels.contains_key(HOST_LABEL)
                 || self.state.stacks.contains_key(&spec.name)
         };
@@ -41,6 +43,7 @@ impl EntryApplier<'_> {
             entry.record_mounts(specs)?;
             entry.claim_routes(specs)?;
             let reply = store(entry)?;
+            entry.follow_project_databases(specs)?;
             for spec in specs.iter().filter(|spec| spec.stack.is_some()) {
                 entry.settle_members(&spec.name, before)?;
             }

@@ -10,6 +10,7 @@ mod jobs;
 mod nodes;
 mod placement;
 mod primaries;
+mod project_databases;
 mod proposal;
 mod releases;
 mod runs;
@@ -28,6 +29,7 @@ pub use jobs::{AttemptId, JobAction, RunStep, SessionChange, Tick};
 pub use nodes::{CloneChange, FoundSlot, NodeAdmission, Recovery, RecoveryCause};
 pub use placement::{HoldChange, RebalanceStep};
 pub use primaries::{PrimaryChange, PrimaryStep};
+pub use project_databases::{DatabaseAction, DatabaseDuty, DatabaseTask, DutyOutcome};
 pub use proposal::{Actor, Proposal};
 use quorate_model::access::{NewToken, SecretPhase, TokenDigest};
 use quorate_model::backup::BackupStatus;
@@ -411,6 +413,10 @@ pub enum Command {
     SeparateValues(ServiceName, Vec<SeparatedVersion>),
     /// Records that an admin has stored this secret `PROJECT.env`.
     ReserveVariables(AssetName),
+    SteerDatabase(GroupName, DatabaseAction),
+    ReportDatabaseDuty(Box<DatabaseDuty>, DutyOutcome),
+    /// Has the database erased of a project that was deleted at this time.
+    ExpireDatabase(GroupName, quorate_model::units::WallMs),
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

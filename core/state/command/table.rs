@@ -6,15 +6,15 @@ use std::sync::Arc;
 use quorate_formats::sentences::describe_revocation;
 use quorate_formats::spec::required_level;
 use quorate_model::access::{EXEC_SETTING, Role, TokenPurpose, name_exec_role};
-use quorate_model::ids::{AssetName, OperationId, ServiceName, Version};
+use quorate_model::ids::{AssetName, GroupName, OperationId, ServiceName, Version};
 use quorate_model::level::FeatureLevel;
 use quorate_model::names::{RANGE_SETTING, format_range};
 use quorate_model::patience::IsolationDefault;
 use quorate_model::spec::ServiceSpec;
 
 use super::{
-    AssetChange, Command, DelegationAction, DelegationStep, OperationStep, ReleaseOrder, RolloutAction,
-    SessionChange,
+    AssetChange, Command, DatabaseAction, DelegationAction, DelegationStep, OperationStep, ReleaseOrder,
+    RolloutAction, SessionChange,
 };
 use crate::RollbackValues;
 
@@ -34,6 +34,7 @@ pub(crate) enum Influence<'a> {
     Inside(&'a ServiceName),
     /// The same, and the version that the service has in this release.
     OneOff(&'a ServiceName, Option<u64>),
+    Database(&'a GroupName, DatabaseAction),
     Operation(OperationId),
     Config(&'a AssetName),
     Artifact(&'a AssetName),
@@ -213,6 +214,10 @@ impl Command {
             Self::ChangePrimary(service, change) => {
                 asked(change.required_level(), Service(service), change.to_command_line(service))
             }
+            Self::SteerDatabase(project, action) => {
+                asked(Level::V0_14, Influence::Database(project, *action), action.to_command_line(project))
+            }
+            Self::ReportDatabaseDuty(..) | Self::ExpireDatabase(..) => recorded(Level::V0_14),
             Self::Rebalance(step) => asked(Level::V0_7, Nothing, step.to_command_line()),
             Self::SeparateValues(..) | Self::ReserveVariables(_) => recorded(Level::V0_14),
             Self::ChangeAsset(name, change) => {

@@ -2,7 +2,7 @@
 
 use quorate_model::units::{Millis, WallMs};
 
-use super::messages::format_bytes;
+use super::format_bytes;
 
 /// Such as ` (42 MiB, last written 3 min ago)`, to follow a noun. Empty if nothing was measured.
 pub fn describe_contents(bytes: Option<u64>, written_at: Option<WallMs>, now: WallMs) -> String {

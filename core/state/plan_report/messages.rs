@@ -3,7 +3,7 @@
 use std::fmt;
 
 use quorate_model::ids::NodeId;
-use quorate_model::units::Millis;
+use quorate_model::units::{Millis, format_bytes};
 
 use crate::plan_report::{ForecastItem, Refusal, Subject, WaitCause};
 use crate::{Act, Advises};
@@ -153,21 +153,4 @@ pub fn describe_refusals(refusals: &[(NodeId, Refusal)]) -> String {
     let groups: Vec<String> =
         groups.iter().map(|(reason, nodes)| format!("{} ({reason})", nodes.join(", "))).collect();
     groups.join("; ")
-}
-
-/// Formats a number of bytes in binary units.
-pub fn format_bytes(count: u64) -> String {
-    let units = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut value = count;
-    let mut rest = 0;
-    let mut unit = 0;
-    while value >= 1024 && unit + 1 < units.len() {
-        rest = value % 1024;
-        value /= 1024;
-        unit += 1;
-    }
-    match rest * 10 / 1024 {
-        0 => format!("{value} {}", units[unit]),
-        tenth => format!("{value}.{tenth} {}", units[unit]),
-    }
 }

@@ -3,6 +3,7 @@
 
 mod choices;
 mod contents;
+mod database_waits;
 mod details;
 mod evidence;
 mod macros;
@@ -18,14 +19,16 @@ use std::sync::Arc;
 
 pub use choices::{Choice, ChoiceAction, ChoiceOutcome, Comeback, Decision, DownCause, Question, WriteLoss};
 pub use contents::{describe_contents, format_data_age};
+pub use database_waits::DatabaseWait;
 pub use details::{
     DataRemedy, DataWait, OperationWait, RelationWait, StopPurpose, Throttle, UnreachableData, Unreadiness,
     UnusedStandby,
 };
 pub use evidence::{EvidenceStatus, FenceStatus, MissingStep, RecoverySummary, UselessSilence};
-pub use messages::{describe_refusals, format_bytes};
+pub use messages::describe_refusals;
 pub use node_loss::{DataFate, FailoverTrigger, JointLoss, LostInstance, MemberFate, NodeLoss};
 use quorate_model::ids::{NodeId, OperationId, RaftId, Revision, SlotId, Token};
+pub use quorate_model::units::format_bytes;
 pub use reasons::{StayReason, TaggedReason, WaitReason, describe_canary_choice};
 pub use refusals::{CellObstacle, NodeDoubt, NodeUnfitness, RelationConflict};
 use serde::{Deserialize, Serialize};

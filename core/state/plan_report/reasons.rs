@@ -66,6 +66,7 @@ worded! {
         ReplacedMember { former: ServiceName, successor: ServiceName } where delete = Act::Delete(former.clone()) =>
             "{former} is no longer in the file of its project, and must not run beside {successor}, which writes to its \
              data; add it to the file again, or remove it: {delete}";
+        Database(wait: Box<super::DatabaseWait>) where way = wait => "{wait}";
         MakingRoom(node: NodeId, slots: Vec<SlotId>) =>
             "room is made on {node}: {} first", list_with_verb(slots, "stops", "stop");
         Held { service: ServiceName, hold: String } where unhold = Act::Unhold(service.clone()) =>

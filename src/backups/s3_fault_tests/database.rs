@@ -7,8 +7,9 @@ use std::sync::Arc;
 use anyhow::ensure;
 use quorate_host::beneath::OpenFolder;
 use quorate_model::database::DatabaseKind;
-use quorate_model::ids::{InstanceId, NodeId, ServiceName, SlotId};
+use quorate_model::ids::{GroupName, InstanceId, NodeId, ServiceName, SlotId};
 use quorate_model::primary::MemberDuty;
+use quorate_model::project_database::access::DatabaseAccess;
 use quorate_model::project_database::orders::{DatabaseAnswer, DatabaseFault, DatabaseRequest};
 use quorate_model::room::CopyRoom;
 use quorate_model::spec::{SpecDefaults, parse_service};
@@ -65,6 +66,10 @@ impl DatabaseTools for NoteDatabase {
 
     fn order_database(&self, _: &ServiceName, _: &DatabaseRequest) -> DatabaseAnswer {
         Err(DatabaseFault::Refused("this server has no databases of projects".to_owned()))
+    }
+
+    fn find_database_access(&self, project: &GroupName) -> anyhow::Result<DatabaseAccess> {
+        anyhow::bail!("{project} has no database")
     }
 
     fn find_room_on(&self, _: &NodeId) -> Option<CopyRoom> {

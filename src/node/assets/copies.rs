@@ -19,7 +19,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The chunks that hold the keys of secrets.
 pub(crate) fn list_keys(state: &State) -> BTreeSet<Digest> {
-    state.configs.values().filter_map(|version| version.content.sealed_by).collect()
+    let of_passwords = state.project_databases.values().flat_map(|record| record.list_keys());
+    state.configs.values().filter_map(|version| version.content.sealed_by).chain(of_passwords).collect()
 }
 
 pub(crate) async fn keep_copies(context: Arc<NodeContext>) {
@@ -27,8 +28,9 @@ pub(crate) async fn keep_copies(context: Arc<NodeContext>) {
     let mut failures = 0_u32;
     let inputs = |state: &State| {
         (
-            (!state.configs.is_empty())
-                .then(|| (state.configs.hash(), state.holds_assets(context.node_id()))),
+            (!state.configs.is_empty() || !state.project_databases.is_empty()).then(|| {
+                (state.configs.hash(), state.project_databases.hash(), state.holds_assets(context.node_id()))
+            }),
             (!state.artifacts.is_empty())
                 .then(|| [state.artifacts.hash(), state.nodes.hash(), state.services.hash()]),
         )

@@ -14,7 +14,8 @@ use quorate_host::lock::lock;
 use quorate_host::ports::{ExecCommand, ExecEvent};
 use quorate_host::subprocess::BlockingRun;
 use quorate_model::database::{BACKUP_ACTION, DatabaseKind, MEMBER_ARGUMENT, VERIFY_ACTION};
-use quorate_model::ids::{InstanceId, NodeId, ServiceName, SlotId};
+use quorate_model::ids::{GroupName, InstanceId, NodeId, ServiceName, SlotId};
+use quorate_model::project_database::access::DatabaseAccess;
 use quorate_model::project_database::orders::{DatabaseAnswer, DatabaseRequest};
 use quorate_model::room::CopyRoom;
 use tokio::time::timeout;
@@ -73,6 +74,10 @@ impl DatabaseTools for NodeContext {
 
     fn order_database(&self, server: &ServiceName, request: &DatabaseRequest) -> DatabaseAnswer {
         self.local_work.runtime.block_on(NodeContext::order_database(self, server, request))
+    }
+
+    fn find_database_access(&self, project: &GroupName) -> anyhow::Result<DatabaseAccess> {
+        self.local_work.runtime.block_on(NodeContext::find_database_access(self, project))
     }
 
     fn find_room_on(&self, node: &NodeId) -> Option<CopyRoom> {
