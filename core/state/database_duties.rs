@@ -118,7 +118,7 @@ fn list_tasks(record: &ProjectDatabaseRecord, primary: Token) -> Vec<DatabaseTas
     let mut tasks = Vec::new();
     if !has_roles || record.presence != DatabasePresence::Present || !record.has_wanted_extensions() {
         let extensions = record.wanted.extensions.clone();
-        tasks.push(DatabaseTask::Provide { origin: record.origin, extensions });
+        tasks.push(DatabaseTask::Provide { origin: record.choose_origin(), extensions });
     }
     if !has_roles {
         return tasks;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use quorate_model::ids::{GroupName, ServiceName, SlotId};
 use quorate_model::project_database::ProjectDatabase;
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{ServiceRole, ServiceSpec};
 
-use crate::plan_report::DatabaseWait;
+use crate::plan_report::{DatabaseWait, RotationWait};
 use crate::{
     DatabasePresence, DatabaseTenure, PasswordRotation, ProjectDatabaseRecord, ServiceRecord, State,
 };
@@ -67,6 +67,34 @@ impl State {
         })
     }
 
+    /// `None` unless a rotation of the project's password is in progress.
+    pub fn find_rotation_wait(&self, project: &GroupName) -> Option<RotationWait> {
+        let record = self.project_databases.get(project);
+        let record =
+            record.filter(|record| record.is_rotating() && record.tenure == DatabaseTenure::Owned)?;
+        let old = self.list_old_password_users(project);
+        if let Some(slot) = old.iter().find(|slot| self.keeps_running(slot)) {
+            return Some(RotationWait::LeftOver((*slot).clone()));
+        }
+        let is_opening = matches!(record.rotation, Some(PasswordRotation::Opening(_)));
+        Some(match (old.first(), self.find_changing_database_user(project).filter(|_| is_opening)) {
+            (Some(slot), _) => RotationWait::Replacing((*slot).clone()),
+            (None, Some(user)) => RotationWait::Change(user.clone()),
+            (None, None) => RotationWait::Server(self.explain_unready_database(project, record)),
+        })
+    }
+
+    /// True if nothing is going to end the slot's instance.
+    fn keeps_running(&self, slot: &SlotId) -> bool {
+        let is_server =
+            |service: &ServiceRecord| !service.is_job() && self.project_role_of(service) != ServiceRole::Step;
+        let claims = self.slots.get(slot).map_or(&[][..], |record| &record.claims);
+        self.services.get(&slot.service).is_some_and(is_server)
+            && self.is_slot_wanted(slot)
+            && self.running_rollout(&slot.service).is_none()
+            && claims.iter().all(|claim| self.is_claim_active(claim))
+    }
+
     /// Why this version of a service cannot start on its database.
     pub fn find_database_wait(&self, spec: &ServiceSpec) -> Option<DatabaseWait> {
         let project = spec.uses_database.as_ref()?;
@@ -98,7 +126,7 @@ impl State {
         } else if self.find_writable_primary(&server).is_none() {
             DatabaseWait::NoPrimary { server, name }
         } else if let Some(fault) = &record.fault {
-            DatabaseWait::Fault(fault.explain(&server, &name))
+            DatabaseWait::Fault(record.explain_fault(fault))
         } else if record.tenure == DatabaseTenure::Purging {
             DatabaseWait::Purging { server, name }
         } else if record.presence == DatabasePresence::Missing {

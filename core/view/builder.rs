@@ -536,6 +536,7 @@ fn complete_view(ctx: &ViewContext<'_>, quorum_status: QuorumStatus, rows: &View
             max_loss: Some(state.max_loss),
             has_patience: !state.patience.is_empty(),
             releases: crate::releases::projects::list_releases(state),
+            databases: crate::data::project_databases::list_owned_databases(state),
             incident: state
                 .incident
                 .clone()

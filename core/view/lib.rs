@@ -39,6 +39,7 @@ pub use data::deleted::{describe_deletion, format_days, left_data};
 pub use data::list::items::{DataItem, DataRemains, describe_backup_gaps};
 pub use data::list::model::{ClusterRepositoryView, CoverStatus, DataCover, DataKind, DeclaredData};
 pub use data::list::outside_needs::{OutsideNeed, OutsideNeedKind, group_outside_needs};
+pub use data::project_databases::OwnedDatabaseView;
 pub use data::stack_volumes::VolumeView;
 pub use decision_memo::{DecisionMemo, DecisionSource};
 pub use history::past::{HistoryStep, PastView, ViewDifference, compare_views, has_news};

@@ -119,10 +119,27 @@ fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explan
     if service.spec.stack.is_some() {
         shared = Arc::new(crate::services::stacks::explain_stack(view, service, &shared));
         level = view.find_telling_service(service).verdict.level;
+        explain_database(view, &service.name, level, Arc::make_mut(&mut shared));
     }
     let subject = MismatchSubject { project: service.group.as_ref(), service: Some(service), level };
     explain_mismatches(view, &subject, Arc::make_mut(&mut shared));
     Some(shared)
+}
+
+/// The services of a project may be healthy without its database, so a problem of that takes the place of their verdict.
+fn explain_database(view: &ClusterView, stack: &ServiceName, level: crate::Severity, why: &mut Explanation) {
+    let Some(database) = view.find_owned_database(stack.as_str()) else { return };
+    let subject = ProblemSubject::Service(stack.clone());
+    let is_own =
+        |problem: &&Problem| problem.kind == ProblemKind::ProjectDatabase && problem.subject == subject;
+    if let Some(problem) = view.cluster_problems.iter().find(is_own).filter(|problem| problem.level > level) {
+        why.verdict = problem.describe();
+        why.because.retain(|reason| *reason != why.verdict);
+    }
+    why.because.push(format!("it owns the database {} in {}", database.name, database.server));
+    let rotation = database.rotation.iter().filter(|_| !database.rotation_is_stuck);
+    why.because
+        .extend(rotation.map(|wait| format!("the password of that database is being rotated: {wait}")));
 }
 
 /// Describes the problems of a node or a service that the explanation in its row lacks.

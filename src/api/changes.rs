@@ -13,6 +13,7 @@ use quorate_state::{State, limits};
 use quorate_view::find_finished_drain;
 use tonic::Response;
 
+use crate::database_checks::list_database_notes;
 use crate::lookup::find_slot;
 use crate::ports::NodeApi;
 use crate::release_orders::find_release_number;
@@ -61,10 +62,11 @@ pub(super) async fn submit_change(node_api: &dyn NodeApi, mut change: Change) ->
     if let Change::ChooseData(_) = change {
         data::check_copy_exists(&read::load_view(node_api, true).await?.0, &command)?;
     }
-    let notes = match &command {
+    let mut notes = match &command {
         Command::Scale { service, replicas } => node_api.applied_state().notes_on_scaling(service, *replicas),
         _ => crate::way_back::describe_write(node_api, &node_api.applied_state(), &command).await?,
     };
+    notes.extend(list_database_notes(&node_api.applied_state(), std::slice::from_ref(&command)));
     let mut response = write::submit_for_response(node_api, change.options_mut().take(), command).await?;
     response.get_mut().notes.extend(notes);
     Ok(response)
@@ -77,6 +79,7 @@ async fn roll_back(node_api: &dyn NodeApi, request: &mut RollBackServiceRequest)
     let mut notes = crate::way_back::describe_write(node_api, &state, &command).await?;
     notes.extend(rollouts::note_on_rollback(&state, &command));
     notes.extend(crate::rollback_notes::note_on_values(node_api, &state, &command).await);
+    notes.extend(list_database_notes(&state, std::slice::from_ref(&command)));
     let options = write::bind_to_state(request.options.take(), &state);
     let answer = write::submit_command(node_api, Some(options), command).await?;
     // A repeated answer was not decided on this State, so the computed changes do not apply to it.
@@ -156,6 +159,7 @@ pub(super) fn parse_change(state: &State, change: &Change) -> Result<Command, Ap
             Command::ChangeHold(it.service.parse()?, change)
         }
         Change::Unhold(it) => Command::ChangeHold(it.service.parse()?, HoldChange::Release),
+        Change::SteerDatabase(it) => crate::database_checks::steering_command(it)?,
         Change::Rebalance(it) if it.cancel && !it.services.is_empty() => {
             return Err(ApiError::usage("cancel ends the rebalancing of all services", "leave out services"));
         }

@@ -22,7 +22,7 @@ use crate::ports::NodeApi;
 use crate::release_orders::{DeployTerms, STEP_PATIENCE, find_release_number};
 use crate::successor_wait::await_successors;
 use crate::trace_notes::note_on_untraced_copies;
-use crate::{earlier_values, env_notes, operator_access, read, what_if, write};
+use crate::{database_checks, earlier_values, env_notes, operator_access, read, what_if, write};
 
 /// The number of attempts when someone else changes the same service concurrently.
 const MAX_ATTEMPTS: u32 = 5;
@@ -248,12 +248,16 @@ async fn deploy_services(
             }
         }
         check_new_addresses(node_api, &state, &specs).await?;
+        let planned =
+            deploy_commands(&state, &specs, data, terms.and_then(|it| it.plan_order(&state, &specs)));
+        let databases = match terms {
+            Some(_) => database_checks::check_deploy(node_api, &state, &planned).await?,
+            None => Default::default(),
+        };
         await_successors(node_api, &specs).await;
         let mut options = write::bind_to_state(Some(options.clone()), &state);
         if !options.expected_plan.is_empty() {
-            let order = terms.and_then(|terms| terms.plan_order(&state, &specs));
-            what_if::check_expected_plan(node_api, &options, deploy_commands(&state, &specs, data, order))
-                .await?;
+            what_if::check_expected_plan(node_api, &options, planned).await?;
             options.expected_plan.clear();
         }
         // State remembers a rejection like any other answer, so each attempt needs its own request id. The ids are
@@ -282,6 +286,7 @@ async fn deploy_services(
             outcome => {
                 let mut response = describe_deploy(&state, &specs, &outcome?);
                 response.notes.extend(size_note);
+                response.notes.extend(databases.list_notes());
                 response.notes.extend(terms.and_then(|_| note_on_kept_front(&state, &specs)));
                 response.notes.extend(image_notes);
                 response.notes.extend(earlier_values::separate_after_deploy(node_api, &state, &specs).await);

@@ -18,6 +18,7 @@ mod client_levels;
 mod cluster;
 mod configs;
 mod data;
+mod database_checks;
 mod deploy;
 mod earlier_values;
 mod env_notes;

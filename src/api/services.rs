@@ -69,11 +69,14 @@ impl ServiceService for ServicesApi {
         let (specs, image_notes) = self.0.assets().pin_images(&state, specs, pull).await;
         deploy::check_new_addresses(&*self.0, &state, &specs).await?;
         let changes = specs.iter().flat_map(|spec| deploy::list_changes(&state, spec)).collect();
-        let deploy::DeployNotes { all: mut notes, informing } = deploy::list_notes(&state, &specs);
+        let deploy::DeployNotes { all: mut notes, mut informing } = deploy::list_notes(&state, &specs);
         let order = terms.plan_order(&state, &specs);
         notes.extend(deploy::note_on_size(&specs, order.as_ref()));
         let commands = deploy::deploy_commands(&state, &specs, terms.data.as_ref(), order);
-        let preview = self.preview_commands(commands).await?;
+        let preview = self.preview_commands(commands.clone()).await?;
+        let databases = crate::database_checks::check_deploy(&*self.0, &state, &commands).await?;
+        notes.extend(databases.list_notes());
+        informing.extend(databases.news);
         notes.extend(deploy::note_on_kept_front(&state, &specs));
         notes.extend(image_notes);
         notes.extend(crate::trace_notes::note_on_untraced_copies(&specs, || {
@@ -97,6 +100,7 @@ impl ServiceService for ServicesApi {
         for command in &commands {
             notes.extend(crate::rollback_notes::note_on_values(&*self.0, &state, command).await);
         }
+        notes.extend(crate::database_checks::list_database_notes(&state, &commands));
         // A node is asked to check a restore only for a caller who may make it.
         operator_access::check_commands(&*self.0, &commands).await?;
         let preview = self.preview_allowed_commands(commands.clone()).await.map(read::plan_to_proto);

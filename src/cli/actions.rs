@@ -6,6 +6,7 @@ use quorate_proto as proto;
 use quorate_proto::ViewTable;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
+use quorate_state::command::DatabaseAction;
 
 use crate::args::{parse_count, parse_service_name};
 use crate::client::ApiClient;
@@ -71,10 +72,14 @@ pub struct ServiceArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate restart web --wait
-  quorate restart db/1             restart one member of a database")]
+  quorate restart db/1             restart one member of a database
+  quorate restart shop --new-password --wait")]
 pub struct RestartArgs {
     /// Name of the service or project, or one member of a service with a primary, such as db/1
     service: String,
+    /// Give the project's database a new password, and restart every service that uses it
+    #[arg(long)]
+    new_password: bool,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -220,7 +225,12 @@ pub(super) async fn build_action(client: &mut ApiClient, command: ActionCommand)
 fn build_service_action(command: ServiceAction) -> Result<Action, ApiError> {
     let options = None;
     Ok(match command {
-        ServiceAction::Restart(RestartArgs { service, wait }) => {
+        ServiceAction::Restart(RestartArgs { service, new_password: true, wait }) => (
+            crate::database_actions::build_change(&service, DatabaseAction::RotatePassword),
+            format!("rotating the database password of {service}"),
+            Some((wait, WaitGoal::PasswordRotated(service))),
+        ),
+        ServiceAction::Restart(RestartArgs { service, new_password: false, wait }) => {
             let change = Change::Restart(service_request(&service));
             let goal = WaitGoal::Services(service.split('/').take(1).map(str::to_owned).collect());
             (change, format!("restarting {service}"), Some((wait, goal)))
@@ -308,7 +318,11 @@ pub(super) async fn run_action(client: &mut ApiClient, command: ActionCommand) -
         args.check_confirmed()?;
     }
     let (change, done, wait) = build_action(client, command).await?;
-    let moved = if let Change::Migrate(request) = &change { Some(request.slot.clone()) } else { None };
+    let restarted = match &change {
+        Change::Migrate(request) => Some(request.slot.clone()),
+        Change::SteerDatabase(request) => Some(request.project.clone()),
+        _ => None,
+    };
     let (wait_args, goal) = wait.unzip();
     let note = match find_action_scope(client, &change).await? {
         ActionScope::AsNamed(note) => note,
@@ -324,7 +338,7 @@ pub(super) async fn run_action(client: &mut ApiClient, command: ActionCommand) -
     answer.notes.extend(note);
     let revision = answer.revision;
     report_write(client, &done, answer, wait_args.as_ref().zip(goal)).await?;
-    match moved.zip(wait_args) {
+    match restarted.zip(wait_args) {
         Some((subject, wait)) => crate::stacks::wait_for_members(client, &wait, &subject, revision).await,
         None => Ok(()),
     }

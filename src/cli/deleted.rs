@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::spec::ServiceSpec;
-use quorate_model::units::Millis;
+use quorate_model::units::{Millis, WallMs};
 use quorate_proto::error::ApiError;
 use quorate_proto::{ViewSelection, ViewTable};
 use quorate_view::{
-    ClusterView, DataCopyKind, DataCopyView, KeptFolder, describe_deletion, format_days, left_data,
+    ClusterView, DataCopyKind, DataCopyView, KeptFolder, OwnedDatabaseView, describe_deletion, format_days,
+    left_data,
 };
 use serde_json::{Value, json};
 
@@ -76,16 +77,32 @@ pub(super) async fn delete_services(
     let outcome = match &args.services[..] {
         [name] => match find_scope(client, name).await? {
             NameScope::Project(_) => delete_several(client, verb, args, is_dry_run).await,
-            NameScope::Single(note) if is_dry_run => {
-                let mut batch = ServiceBatch::new(verb, args.services.clone(), []);
-                batch.notes.extend(note);
-                batch.print_dry_run(client).await
+            NameScope::Single(note) => {
+                let name = if args.purge { name_deleted_data(client, name).await } else { name.clone() };
+                if is_dry_run {
+                    let mut batch = ServiceBatch::new(verb, vec![name], []);
+                    batch.notes.extend(note);
+                    batch.print_dry_run(client).await
+                } else {
+                    delete_one(client, verb, &name, args, note).await
+                }
             }
-            NameScope::Single(note) => delete_one(client, verb, name, args, note).await,
         },
         _ => delete_several(client, verb, args, is_dry_run).await,
     };
     suggest_group(client, verb.command(), &args.services, outcome).await
+}
+
+/// The data of a deleted project have the name of its stack.
+async fn name_deleted_data(client: &mut ApiClient, name: &str) -> String {
+    let Ok((own, stack)) = name.parse().and_then(|own| Ok((own, ServiceName::of_stack(name)?))) else {
+        return name.to_owned();
+    };
+    // The command itself reports an error.
+    let fetched = fetch_selection(client, true, ViewSelection::of_services(&[name]).with_nodes()).await;
+    let is_project = fetched
+        .is_ok_and(|it| require_data(&it.view, &own).is_err() && require_data(&it.view, &stack).is_ok());
+    if is_project { stack.to_string() } else { name.to_owned() }
 }
 
 /// Selects the services of a file. Skips those that are not deployed, so that a command that failed halfway can be repeated.
@@ -226,7 +243,12 @@ async fn delete_one(
 }
 
 fn require_data(view: &ClusterView, name: &ServiceName) -> Result<(), ApiError> {
-    if view.services.contains_key(name) || view.jobs.contains_key(name) || !left_data(view, name).is_empty() {
+    let has_database = view.cluster.databases.iter().any(|it| it.project.name_whole().as_ref() == Some(name));
+    if view.services.contains_key(name)
+        || view.jobs.contains_key(name)
+        || !left_data(view, name).is_empty()
+        || has_database
+    {
         return Ok(());
     }
     Err(ApiError::not_found(
@@ -250,9 +272,14 @@ fn confirm_purge(view: &ClusterView, name: &ServiceName) -> Result<(), ApiError>
     nodes.sort_unstable();
     nodes.dedup();
     let place = if nodes.is_empty() { "all nodes".to_owned() } else { nodes.join(", ") };
+    let owned = view.cluster.databases.iter().find(|it| it.project.name_whole().as_ref() == Some(name));
+    let database =
+        owned.map(|it| format!(", and its database {} in {},", it.name, it.server)).unwrap_or_default();
     let mut stderr = std::io::stderr().lock();
-    let prompted =
-        write!(stderr, "the data of {name} on {place} will be gone for good; type {name} to erase them: ");
+    let prompted = write!(
+        stderr,
+        "the data of {name} on {place}{database} will be gone for good; type {name} to erase them: "
+    );
     let mut typed = String::new();
     let read = prompted.and_then(|()| stderr.flush()).and_then(|()| std::io::stdin().read_line(&mut typed));
     match read {
@@ -332,7 +359,30 @@ fn deleted_rows(view: &ClusterView) -> Vec<Value> {
     };
     let all =
         view.nodes.values().flat_map(|node| node.deleted_data.iter().map(move |kept| row(&node.name, kept)));
-    all.collect()
+    let databases = list_kept_databases(view).map(|(database, erased_at)| {
+        json!({
+            "slot": database.project.name_whole().map(|stack| stack.first_slot().to_string()),
+            "service": database.project.name_whole(),
+            "server": database.server,
+            "database": database.name,
+            "erased_at": erased_at,
+            "protected": false,
+        })
+    });
+    all.chain(databases).collect()
+}
+
+/// The databases of deleted projects, each with the time at which it will be erased.
+fn list_kept_databases(view: &ClusterView) -> impl Iterator<Item = (&OwnedDatabaseView, WallMs)> {
+    let retention_ms = view.nodes.values().filter_map(|node| node.keeps_deleted_ms).max().unwrap_or(0);
+    view.cluster.databases.iter().filter_map(move |database| {
+        let volumes =
+            left_data(view, &database.project.name_whole()?).into_iter().map(|(_, kept)| kept.erased_at);
+        Some((
+            database,
+            volumes.fold(WallMs(database.deleted_at?.0.saturating_add(retention_ms)), WallMs::max),
+        ))
+    })
 }
 
 fn deleted_table(view: &ClusterView, filter: &str) -> String {
@@ -356,6 +406,18 @@ fn deleted_table(view: &ClusterView, filter: &str) -> String {
                 instance = instance.or(copy.map(|_| &kept.slot));
                 table.add_row(row);
             }
+        }
+    }
+    for (database, erased_at) in list_kept_databases(view) {
+        let row = [
+            format!("{} (stack)", database.project),
+            String::new(),
+            format_days(Millis(erased_at.0.saturating_sub(view.at.0) / 60_000 * 60_000)),
+            format!("database {} in {}", database.name, database.server),
+            String::new(),
+        ];
+        if row.iter().any(|cell| cell.contains(filter)) {
+            table.add_row(row);
         }
     }
     let hint =

@@ -65,9 +65,14 @@ pub(super) async fn print_dry_run(client: &mut ApiClient, command: ClusterComman
             (Some(change), output)
         }
         ClusterCommand::State(args) => {
-            let (request, note) = state::build_request(client, &args).await?;
-            notes.extend(note);
-            (Some(Change::ChooseData(request)), args.choose_output(output))
+            let change = if let Some((project, action)) = args.find_database_action() {
+                crate::database_actions::build_change(project, action)
+            } else {
+                let (request, note) = state::build_request(client, &args).await?;
+                notes.extend(note);
+                Change::ChooseData(request)
+            };
+            (Some(change), args.choose_output(output))
         }
         other => (build_change(&other)?, output),
     };

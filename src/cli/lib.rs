@@ -19,6 +19,7 @@ pub mod cluster;
 pub mod cluster_commands;
 mod configs;
 mod data_list;
+mod database_actions;
 mod deleted;
 pub mod deploy;
 mod deploy_summary;

@@ -10,7 +10,7 @@ use quorate_model::units::WallMs;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
 use quorate_proto::{ChooseDataRequest, ViewSelection, ViewTable};
-use quorate_state::command::{DataChange, DatabaseChange};
+use quorate_state::command::{DataChange, DatabaseAction, DatabaseChange};
 use quorate_view::{ClusterView, DataCopyView, DataView};
 
 use crate::backup_notes::list_restore_gaps;
@@ -32,7 +32,7 @@ use crate::wait::{WaitArgs, WaitGoal};
 const MAX_NAMED: usize = 10;
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("decision").args(["use_copy", "use_database", "restore", "empty", "keep", "erase_volume", "accept_steps"]).requires("subject")))]
+#[command(group(ArgGroup::new("decision").args(["empty_database", "disown_database", "use_copy", "use_database", "restore", "empty", "keep", "erase_volume", "accept_steps"]).requires("subject")))]
 #[command(
     after_help = "Only --erase-volume and --erase-first erase files. A replaced folder is kept, and `quorate deleted` lists it.
 A replaced database is kept until --keep.
@@ -82,6 +82,12 @@ pub struct StateArgs {
     /// Let the release keep running on data that do not have its steps, and clear that alert
     #[arg(long)]
     accept_steps: bool,
+    /// Let a project whose database is missing continue with an empty one
+    #[arg(long)]
+    empty_database: bool,
+    /// Give up the database that a project's file no longer names; the server keeps it
+    #[arg(long)]
+    disown_database: bool,
     /// Skip the prompt of --use-copy, --restore or --empty by repeating the instance's name
     #[arg(long, value_name = "INSTANCE", requires = "decision")]
     confirm: Option<String>,
@@ -130,6 +136,12 @@ impl StateArgs {
             || self.keep
             || self.accept_steps
             || self.erase_volume.is_some()
+            || self.find_database_action().is_some()
+    }
+
+    pub(super) fn find_database_action(&self) -> Option<(&str, DatabaseAction)> {
+        let empty = self.empty_database.then_some(DatabaseAction::CreateEmpty);
+        self.subject.as_deref().zip(empty.or(self.disown_database.then_some(DatabaseAction::Disown)))
     }
 
     fn list_implied_volumes(&self, view: &ClusterView, data: &DataView) -> Vec<String> {
@@ -148,6 +160,9 @@ impl StateArgs {
 pub(super) async fn run_state_command(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError> {
     client.output = args.choose_output(client.output);
     let output = client.output;
+    if let Some(action) = args.find_database_action() {
+        return crate::database_actions::decide(client, action, args.confirm.as_deref(), &args.wait).await;
+    }
     if args.is_decision() {
         return decide(client, args).await;
     }

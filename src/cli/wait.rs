@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_model::event_kinds::{EventKind, OperationOutcome};
-use quorate_model::ids::{OperationId, Revision};
+use quorate_model::ids::{OperationId, Revision, ServiceName};
 use quorate_model::units::Millis;
 use quorate_proto as proto;
 use quorate_proto::error::{ApiError, ErrorCode};
@@ -65,6 +65,8 @@ pub(super) enum WaitGoal {
     DataChosen(String),
     /// The database with this first member takes writes on a restored backup.
     DatabaseRestored(String),
+    /// The server of this project's database refuses the old password.
+    PasswordRotated(String),
     /// The service has its next primary, on this node if one is named.
     SwitchedOver(String, Option<String>),
 }
@@ -74,7 +76,7 @@ impl WaitGoal {
     fn select_rows(&self) -> ViewSelection {
         let operations = ViewSelection::of_tables(&[ViewTable::Operations]).with_nodes();
         match self {
-            Self::None => ViewSelection::default(),
+            Self::None | Self::PasswordRotated(_) => ViewSelection::default(),
             Self::Operation(id) => ViewSelection { operation: Some(*id), ..operations },
             Self::SwitchedOver(name, _) => ViewSelection {
                 services: vec![name.clone()],
@@ -267,7 +269,16 @@ fn goal_progress(view: &ClusterView, goal: &WaitGoal, since: Revision) -> Servic
             None if view.jobs.keys().any(|job| job.as_str() == name) => {
                 ServiceProgress::Doing("its runs are stopping".to_owned())
             }
-            None => ServiceProgress::Done(format!("{name} is gone")),
+            None => match view
+                .find_owned_database(name)
+                .filter(|it| it.purging && ServiceName::find_stack_in(name).is_some())
+            {
+                Some(database) => ServiceProgress::Doing(format!(
+                    "{} is erasing the database {}",
+                    database.server, database.name
+                )),
+                None => ServiceProgress::Done(format!("{name} is gone")),
+            },
             Some((_, service)) => ServiceProgress::Doing(service.verdict.sentence.clone()),
         },
         WaitGoal::SwitchedOver(name, to) => {
@@ -289,6 +300,7 @@ fn goal_progress(view: &ClusterView, goal: &WaitGoal, since: Revision) -> Servic
                 _ => done.join(", "),
             })
         }
+        WaitGoal::PasswordRotated(project) => crate::database_actions::rotation_progress(view, project),
         WaitGoal::Rebalanced => rebalance_progress(view, since),
         WaitGoal::Left(name) => leave_progress(view, name),
         WaitGoal::DataChosen(instance) => choice_progress(view, instance),

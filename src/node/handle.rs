@@ -20,6 +20,7 @@ use quorate_model::address::FloatingAddress;
 use quorate_model::ids::{ClusterId, Endpoint, NodeId, RaftId, Revision, ServiceName};
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{FenceTest, Observed, Verdicts};
+use quorate_model::project_database::orders::{DatabaseAnswer, DatabaseRequest};
 use quorate_model::session::SessionId;
 use quorate_model::spec::SpecDefaults;
 use quorate_state::catalogue::Listing;
@@ -282,6 +283,14 @@ impl NodeApi for NodeHandle {
             preview
         })
         .boxed()
+    }
+
+    fn order_database<'a>(
+        &'a self,
+        server: &'a ServiceName,
+        request: &'a DatabaseRequest,
+    ) -> BoxFuture<'a, DatabaseAnswer> {
+        NodeContext::order_database(&self.0, server, request).boxed()
     }
 
     fn rehearse_restore(

@@ -507,8 +507,8 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     work.spawn(effects::idle_slots::hide_idle_slots(context.clone()));
     work.spawn(network::names::keep_names(context.clone()));
     work.spawn(network::port_closing::keep_ports_closed(context.clone()));
-    work.spawn(crate::data::database_duties::carry_out_duties(context.clone()));
-    work.spawn(crate::data::database_duties::expire_databases(context.clone()));
+    work.spawn(data::database_duties::carry_out_duties(context.clone()));
+    work.spawn(data::database_duties::expire_databases(context.clone()));
     work.spawn(assets::keep_copies(context.clone()));
     work.spawn(assets::delete_orphaned_sources(context.clone()));
     work.spawn(assets::tend_instances(context.clone()));

@@ -46,7 +46,7 @@ impl DatabaseFault {
             ),
             Self::Missing => (
                 format!("{server} does not have the database {name}"),
-                format!("to list its databases: quorate exec {server} -- psql -l"),
+                "`quorate status` says how to get it back".to_owned(),
             ),
             Self::MissingExtension(extension) => (
                 format!("the extension {extension} is not installed on the host of {server}'s primary"),

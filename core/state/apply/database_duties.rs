@@ -56,8 +56,8 @@ impl EntryApplier<'_> {
                     Some(_) => record.rotation = Some(PasswordRotation::Opening(new)),
                 }
             }
-            (DatabaseTask::Provide { origin, extensions }, DutyOutcome::Done) => {
-                let news = match origin {
+            (DatabaseTask::Provide { extensions, .. }, DutyOutcome::Done) => {
+                let news = match record.origin {
                     DatabaseOrigin::New => Some("is created"),
                     DatabaseOrigin::Adopted => Some("is adopted"),
                     DatabaseOrigin::Kept => {
@@ -128,7 +128,7 @@ impl EntryApplier<'_> {
             record.presence = DatabasePresence::Unknown;
         }
         if let Some(member) = self.state.find_member_failed_by(duty, &fault).cloned() {
-            self.fail_release(&member, &fault.explain(&duty.server, &duty.name).to_string());
+            self.fail_release(&member, &record.explain_fault(&fault).to_string());
         }
         record.fault = Some(fault);
     }
@@ -148,6 +148,7 @@ impl EntryApplier<'_> {
             ));
         }
         record.origin = DatabaseOrigin::New;
+        self.forget_database_versions(project);
         record.presence = DatabasePresence::Unknown;
         self.emit_database_note(project, &record, Severity::Warning, "will start empty");
         self.state.project_databases.insert(project.clone(), record);

@@ -247,6 +247,11 @@ fn a_database_has_one_owner_and_is_shared_only_if_both_files_say_so() {
 #[test]
 fn a_project_keeps_its_database_through_a_file_without_the_key_until_it_disowns_that() {
     let mut cluster = Cluster::with_shop(database("shop"));
+    let foresee = |command| cluster.state.foresee_databases(&[command], WallMs(0));
+    let unnamed = foresee(release("shop", 2, None, None));
+    assert_eq!((unnamed.warnings.len(), unnamed.checks.len()), (1, 0));
+    assert!(foresee(shop(2, database("shop"))).checks.is_empty(), "a release needs nothing of the server");
+    assert_eq!(foresee(release("blog", 1, Some(database("blog")), Some("blog"))).checks.len(), 1);
     assert!(cluster.refused(shop(1, database("other"))).contains("would start without them"));
     cluster.refused(steer(DatabaseAction::Disown));
     cluster.ok(release("shop", 2, None, None));

@@ -23,7 +23,7 @@ impl EntryApplier<'_> {
                 spec.stack.is_some() && ServiceName::find_stack_in(spec.name.as_str()) == Some(group.as_str())
             });
             match (project, &spec.project_database) {
-                (Some(project), Some(wanted)) => self.own_database(project, wanted)?,
+                (Some(project), Some(wanted)) => self.own_database(&spec.name, project, wanted)?,
                 (Some(project), None) => self.keep_unnamed_database(project)?,
                 (None, Some(_)) => {
                     let because =
@@ -33,13 +33,21 @@ impl EntryApplier<'_> {
                 (None, None) => {}
             }
         }
-        specs.iter().try_for_each(|spec| self.check_database_use(spec))
+        specs.iter().try_for_each(|spec| {
+            self.check_database_use(spec).map_err(|refusal| refusal.about(&spec.name, "uses_database"))
+        })
     }
 
-    fn own_database(&mut self, project: &GroupName, wanted: &ProjectDatabase) -> Result<(), Rejection> {
-        self.check_server(project, wanted)?;
-        self.check_name_is_free(project, wanted)?;
-        self.check_borrowers_stay(project, Some(wanted))?;
+    fn own_database(
+        &mut self,
+        owner: &ServiceName,
+        project: &GroupName,
+        wanted: &ProjectDatabase,
+    ) -> Result<(), Rejection> {
+        let about = |key: &'static str| move |refusal: Rejection| refusal.about(owner, key);
+        self.check_server(project, wanted).map_err(about("project_database.server"))?;
+        self.check_name_is_free(project, wanted).map_err(about("project_database.name"))?;
+        self.check_borrowers_stay(project, Some(wanted)).map_err(about("project_database.shared_with"))?;
         let known = self.state.project_databases.get(project);
         let mut record = match known {
             Some(known) if is_same_database(&known.wanted, wanted) => known.clone(),
@@ -271,6 +279,14 @@ impl EntryApplier<'_> {
 
     pub(super) fn forget_project_database(&mut self, project: &GroupName) {
         self.state.project_databases.remove(project);
+        self.forget_database_versions(project);
+    }
+
+    /// The project's next database begins a history of its own.
+    pub(super) fn forget_database_versions(&mut self, project: &GroupName) {
+        if let Some(owner) = project.name_whole() {
+            self.state.database_versions.remove(&owner);
+        }
     }
 
     pub(super) fn emit_database_note(

@@ -416,7 +416,7 @@ pub enum Command {
     SteerDatabase(GroupName, DatabaseAction),
     ReportDatabaseDuty(Box<DatabaseDuty>, DutyOutcome),
     /// Has the database erased of a project that was deleted at this time.
-    ExpireDatabase(GroupName, quorate_model::units::WallMs),
+    ExpireDatabase(GroupName, WallMs),
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

@@ -23,6 +23,17 @@ pub enum DatabaseAction {
 }
 
 impl DatabaseAction {
+    pub const ALL: [Self; 3] = [Self::RotatePassword, Self::CreateEmpty, Self::Disown];
+
+    /// Its word in the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::RotatePassword => "new_password",
+            Self::CreateEmpty => "empty",
+            Self::Disown => "disown",
+        }
+    }
+
     pub fn to_command_line(self, project: &GroupName) -> String {
         match self {
             Self::RotatePassword => format!("restart {project} --new-password"),

@@ -1,7 +1,7 @@
-//! The reasons why a container waits for its project's database, and their wording.
+//! The reasons why a container waits for its project's database, or a new password for its instances, and their wording.
 
 use quorate_model::data_backup::WantedBackup;
-use quorate_model::ids::{GroupName, ServiceName};
+use quorate_model::ids::{GroupName, ServiceName, SlotId};
 use quorate_model::project_database::DatabaseName;
 use quorate_model::project_database::faults::FaultExplanation;
 
@@ -25,6 +25,15 @@ worded! {
         Missing { project: GroupName, server: ServiceName, name: DatabaseName } where way = advise_on_loss(project) =>
             "{server} no longer has the database {name} of {project}. {way}";
         Fault(explanation: FaultExplanation) => "{explanation}";
+    }
+
+    /// Why the server still accepts the old password of a project.
+    pub enum RotationWait {
+        Server(wait: DatabaseWait) where way = wait => "{wait}";
+        Change(service: ServiceName) => "{service} first has to finish its release or restart";
+        Replacing(slot: SlotId) => "{slot} has the old password until it is replaced or has ended";
+        LeftOver(slot: SlotId) where restart = Act::Restart(slot.service.clone()) =>
+            "{slot} was not replaced, so the old password stays valid; to replace it: {restart}";
     }
 }
 

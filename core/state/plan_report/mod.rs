@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 pub use choices::{Choice, ChoiceAction, ChoiceOutcome, Comeback, Decision, DownCause, Question, WriteLoss};
 pub use contents::{describe_contents, format_data_age};
-pub use database_waits::DatabaseWait;
+pub use database_waits::{DatabaseWait, RotationWait};
 pub use details::{
     DataRemedy, DataWait, OperationWait, RelationWait, StopPurpose, Throttle, UnreachableData, Unreadiness,
     UnusedStandby,

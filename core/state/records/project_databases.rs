@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_model::asset::Digest;
 use quorate_model::ids::Token;
+use quorate_model::project_database::faults::FaultExplanation;
 use quorate_model::project_database::orders::{DatabaseFault, DatabaseOrigin};
 use quorate_model::project_database::{DatabaseLogin, ProjectDatabase};
 use quorate_model::units::WallMs;
@@ -101,6 +102,12 @@ impl ProjectDatabaseRecord {
         if wanted.adopts { DatabaseOrigin::Adopted } else { DatabaseOrigin::New }
     }
 
+    /// The origin for the next order. Neither an adopted nor a kept database is ever created, and a file that says `adopt`
+    /// also takes over a database that a restore of the server has brought back without an owner.
+    pub fn choose_origin(&self) -> DatabaseOrigin {
+        if self.has_existed() && self.wanted.adopts { DatabaseOrigin::Adopted } else { self.origin }
+    }
+
     /// True once the project has had its database.
     pub fn has_existed(&self) -> bool {
         self.origin == DatabaseOrigin::Kept
@@ -124,6 +131,14 @@ impl ProjectDatabaseRecord {
     /// True from the request for a new password until the old one is refused.
     pub fn is_rotating(&self) -> bool {
         !matches!(self.rotation, None | Some(PasswordRotation::Retired { closed_by: Some(_) }))
+    }
+
+    pub fn explain_fault(&self, fault: &DatabaseFault) -> FaultExplanation {
+        let mut explanation = fault.explain(&self.wanted.server, &self.wanted.name);
+        if *fault == DatabaseFault::Missing && self.origin == DatabaseOrigin::Adopted {
+            explanation.remedy = "correct its name, or remove `adopt: true` to get an empty one".to_owned();
+        }
+        explanation
     }
 
     /// The keys that open the passwords of this record.

@@ -122,6 +122,9 @@ pub struct ClusterSummary {
     /// The newest release of each project, if it is being rolled out, is held with a way back, or failed and was taken back.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub releases: Vec<crate::model::releases::ProjectReleaseView>,
+    /// The databases that projects own, including those of deleted projects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub databases: Vec<crate::OwnedDatabaseView>,
     /// The groups that have a quota or windows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<GroupName, GroupRules>,

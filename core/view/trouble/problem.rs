@@ -86,6 +86,8 @@ words! {
         UnprotectedData = "unprotected_data",
         // Of data that do not have the steps of the release that runs on them.
         StepMismatch = "step_mismatch",
+        // Of a project whose database is missing, cannot be provided, is not backed up or keeps an old password.
+        ProjectDatabase = "project_database",
         // Of an HTTPS front, and of a service whose section `route` a front does not carry out.
         Front = "front", Route = "route",
         // A problem of another kind has come and gone several times.

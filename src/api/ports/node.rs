@@ -13,6 +13,7 @@ use quorate_model::ids::{
     ClusterId, Endpoint, Epoch, NodeId, RaftId, RequestId, Revision, ServiceName, SlotId,
 };
 use quorate_model::observation::FenceTest;
+use quorate_model::project_database::orders::{DatabaseAnswer, DatabaseRequest};
 use quorate_model::session::SessionId;
 use quorate_model::spec::SpecDefaults;
 use quorate_state::catalogue::Listing;
@@ -220,6 +221,13 @@ pub trait NodeApi: Send + Sync + 'static {
         commands: Vec<Command>,
         checks_losses: bool,
     ) -> BoxFuture<'_, Result<Preview, SubmitError>>;
+
+    /// Has the primary of a PostgreSQL carry out an order about a project's database.
+    fn order_database<'a>(
+        &'a self,
+        server: &'a ServiceName,
+        request: &'a DatabaseRequest,
+    ) -> BoxFuture<'a, DatabaseAnswer>;
 
     /// Has a node check a restore without making it. The inner error is its refusal; the outer one says why it could not check.
     fn rehearse_restore(

@@ -6,6 +6,7 @@ pub mod containers;
 mod in_place;
 mod long;
 mod own_folders;
+mod owned_database;
 pub mod rebuild;
 mod restores;
 mod s3_faults;

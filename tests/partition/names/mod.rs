@@ -8,3 +8,4 @@ mod named_hosts;
 mod networks;
 mod private_ports;
 mod processes;
+mod project_databases;
