@@ -2,8 +2,8 @@
 
 use quorate_model::env_file::{EnvSyntax, Variables};
 use quorate_model::level::FeatureLevel;
+use quorate_model::project_database::access::ProjectLogin;
 use quorate_model::project_database::orders::DatabasePassword;
-use quorate_model::project_database::variables::DatabaseAddress;
 use quorate_model::project_database::{BeforeRelease, ProjectDatabase};
 use quorate_model::spec::{ServiceSpec, SpecDefaults, Workload, parse_services};
 
@@ -37,14 +37,14 @@ fn find_database(imported: &Imported) -> &ProjectDatabase {
 /// The command and the variables that a node would give to the last service.
 fn start(imported: &Imported) -> (Vec<String>, Variables) {
     let spec = imported.services.last().unwrap();
-    let address = DatabaseAddress {
-        server: &"db".parse().unwrap(),
+    let login = ProjectLogin {
+        server: "db".parse().unwrap(),
         port: 5432,
-        database: &"shop".parse().unwrap(),
-        user: "app",
-        password: &DatabasePassword::new("hush".to_owned()),
+        database: "shop".parse().unwrap(),
+        user: "app".to_owned(),
+        password: DatabasePassword::new("hush".to_owned()),
     };
-    let mut values = address.list_values();
+    let mut values = login.list_values();
     let mut environment = Variables::new();
     for used in &spec.assets.configs {
         let stored = imported.configs.iter().find(|config| config.name == used.name.as_str()).unwrap();

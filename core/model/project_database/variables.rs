@@ -3,8 +3,7 @@
 
 use std::fmt::Write;
 
-use super::DatabaseName;
-use super::orders::DatabasePassword;
+use super::access::ProjectLogin;
 use crate::ids::ServiceName;
 use crate::names::NAME_SUFFIX;
 use crate::spec::{SecretValues, ServiceSpec, write_reference};
@@ -12,18 +11,9 @@ use crate::spec::{SecretValues, ServiceSpec, write_reference};
 pub const URL_VARIABLE: &str = "DATABASE_URL";
 pub const HOST_VARIABLE: &str = "DATABASE_HOST";
 pub const NAME_VARIABLE: &str = "DATABASE_NAME";
-/// In the order of the values in [`DatabaseAddress::list_values`].
+/// In the order of the values in [`ProjectLogin::list_values`].
 pub const DATABASE_VARIABLES: [&str; 6] =
     [URL_VARIABLE, HOST_VARIABLE, "DATABASE_PORT", NAME_VARIABLE, "DATABASE_USER", "DATABASE_PASSWORD"];
-
-/// What a container needs to log in. The server's name follows the primary, so a failover changes nothing here.
-pub struct DatabaseAddress<'a> {
-    pub server: &'a ServiceName,
-    pub port: u16,
-    pub database: &'a DatabaseName,
-    pub user: &'a str,
-    pub password: &'a DatabasePassword,
-}
 
 pub fn name_server_host(server: &ServiceName) -> String {
     format!("{server}{NAME_SUFFIX}").to_ascii_lowercase()
@@ -42,10 +32,11 @@ fn encode_for_url(text: &str) -> String {
     encoded
 }
 
-impl DatabaseAddress<'_> {
+impl ProjectLogin {
+    /// The host is the server's stable name, which follows the primary.
     pub fn list_values(&self) -> SecretValues {
-        let host = name_server_host(self.server);
-        let parts = [self.database.as_str(), self.user, self.password.expose()];
+        let host = name_server_host(&self.server);
+        let parts = [self.database.as_str(), self.user.as_str(), self.password.expose()];
         let [database, user, password] = parts.map(encode_for_url);
         // SQLAlchemy refuses the shorter scheme, postgres.
         let url = format!("postgresql://{user}:{password}@{host}:{}/{database}", self.port);
@@ -73,21 +64,22 @@ impl ServiceSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::project_database::orders::DatabasePassword;
     use crate::spec::{SpecDefaults, parse_service};
 
     #[test]
     fn a_container_gets_an_encoded_url_and_plain_parts() {
-        let address = DatabaseAddress {
-            server: &"Main".parse().unwrap(),
+        let login = ProjectLogin {
+            server: "Main".parse().unwrap(),
             port: 5433,
-            database: &"café/1 ?".parse().unwrap(),
-            user: "shop@a",
-            password: &DatabasePassword::new("p:%$".to_owned()),
+            database: "café/1 ?".parse().unwrap(),
+            user: "shop@a".to_owned(),
+            password: DatabasePassword::new("p:%$".to_owned()),
         };
         let text = "name: web\ngroup: shop\nexecutor: docker\nuses_database: shop\n\
                     spec: {image: a, command: ['${DATABASE_NAME}', '${DATABASE_USER}:${DATABASE_PASSWORD}', '$$A']}";
         let spec = parse_service(text, &SpecDefaults::default()).unwrap();
-        let started = spec.insert_values(&address.list_values()).unwrap();
+        let started = spec.insert_values(&login.list_values()).unwrap();
         let crate::spec::Workload::Container(container) = started.workload else { unreachable!() };
         assert_eq!(container.command, ["café/1 ?", "shop@a:p:%$", "$A"]);
         assert_eq!(

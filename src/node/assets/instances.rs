@@ -95,14 +95,21 @@ pub(crate) async fn prepare_start(
             return Some((StartInstance { spec, ..start }, None));
         }
     }
-    let has_no_assets = start.spec.assets.is_empty();
-    if has_no_assets && !lock(&context.assets.slots_with_files).contains(&start.id.slot) {
-        return Some((start, None));
-    }
-    if has_no_assets {
-        remove_files(context, &start.id.slot).await;
+    if start.spec.assets.is_empty() {
+        if lock(&context.assets.slots_with_files).contains(&start.id.slot) {
+            remove_files(context, &start.id.slot).await;
+            require_wanted()?;
+        }
+        if start.spec.uses_database.is_none() {
+            return Some((start, None));
+        }
+        let spec = load_database_values(context, &start.spec)
+            .await
+            .map_err(|error| format!("{error:#}"))
+            .and_then(|values| start.spec.with_variables([]).insert_values(&values))
+            .unwrap_or_else(fail);
         require_wanted()?;
-        return Some((start, None));
+        return Some((StartInstance { spec: Arc::new(spec), ..start }, None));
     }
     let key = Supply::Artifact(start.id.slot.clone(), start.spec.clone()).key();
     let shown =
@@ -127,6 +134,12 @@ pub(crate) async fn prepare_start(
     let spec = placed.await.unwrap_or_else(|error| fail(format!("{error:#}")));
     require_wanted()?;
     Some((StartInstance { spec: Arc::new(spec), ..start }, Some(turn)))
+}
+
+/// `DATABASE_URL` and its parts, if the container uses a project's database. They are today's, whichever version starts.
+async fn load_database_values(context: &NodeContext, spec: &ServiceSpec) -> anyhow::Result<SecretValues> {
+    let Some(project) = &spec.uses_database else { return Ok(SecretValues::default()) };
+    Ok(context.find_database_login(project).await.context("database")?.list_values())
 }
 
 fn describe_unpacking(spec: &ServiceSpec) -> Option<String> {
@@ -241,6 +254,7 @@ pub(super) fn open_files<'a>(
 struct LoadedAssets {
     package: Option<Arc<Package>>,
     texts: Vec<Vec<u8>>,
+    database_values: SecretValues,
 }
 
 impl LoadedAssets {
@@ -263,7 +277,7 @@ impl LoadedAssets {
         for config in &spec.assets.configs {
             texts.push(load_config(context, config).await?);
         }
-        Ok(Self { package, texts })
+        Ok(Self { package, texts, database_values: load_database_values(context, spec).await? })
     }
 
     async fn place_all(
@@ -316,6 +330,7 @@ impl LoadedAssets {
                     None => variables.extend(parse_variables(&node.applied_state(), config, text)?),
                 }
             }
+            values.extend(self.database_values.expose().clone());
             files.note_known_versions()?;
             files.note_clean_copy(id.token)?;
             let filled;
