@@ -25,6 +25,7 @@ mod copy_reuse;
 mod copy_trust;
 mod data;
 mod data_backups;
+mod data_rollbacks;
 mod data_writers;
 mod database_backups;
 mod database_duties;
@@ -66,6 +67,7 @@ mod receivers;
 mod records;
 mod rehearsal;
 mod relations;
+mod release_backups;
 mod release_mounts;
 mod release_rollback;
 mod release_trials;
@@ -109,6 +111,7 @@ pub use copy_history::{CopyFinding, CopyHistory};
 pub use copy_trust::{CopyCount, CopyDoubt, CopyTrust, MissedWriteRecord};
 pub use data::DataReadiness;
 pub use data_backups::{BackupMoments, BackupNeed};
+pub use data_rollbacks::FittingBackup;
 pub use data_writers::RivalWriter;
 pub use database_backups::BY_RESTORE;
 pub use database_forecast::{DatabaseCheck, DatabaseForecast};
@@ -172,6 +175,7 @@ pub use records::project_databases::{
     DatabasePresence, DatabaseTenure, LoginRecord, PasswordRotation, ProjectDatabaseRecord, SealedPassword,
 };
 pub use records::recovery::RecoveryRecord;
+pub use records::release_backups::{DataRollback, DataRollbackStage, ReleaseBackup, ReleaseBackupStage};
 pub use records::release_trials::{ReleaseTrial, SiteBaseline, TrialWriter, WriterStage};
 pub use records::releases::{
     CandidateRelease, ChangedMember, Release, ReleaseFailure, ReleaseFate, ReleaseMember, ReleaseMembers,
@@ -186,6 +190,7 @@ pub use records::step_histories::{
 };
 pub use rehearsal::FoundBackup;
 pub use relations::BrokenRelation;
+pub use release_backups::ReleaseBackupIds;
 pub use release_rollback::{ProjectRollback, RollbackKind};
 pub use rollback_secrets::RollbackValues;
 pub use rollouts::ServiceRollback;
@@ -251,6 +256,10 @@ pub struct State {
     pub release_trials: RecordTable<GroupName, ReleaseTrial>,
     /// The release of each project that is running or held.
     pub candidates: RecordTable<GroupName, CandidateRelease>,
+    /// The backups that releases take before they change anything, by the number of the release.
+    pub release_backups: RecordTable<(GroupName, u64), ReleaseBackup>,
+    /// The latest rollback of each project that was to bring data back too.
+    pub data_rollbacks: RecordTable<GroupName, DataRollback>,
     pub holds: RecordTable<ServiceName, Hold>,
     /// The services that are being rebalanced, each with the revision of the request.
     pub rebalancing: RecordTable<ServiceName, Revision>,

@@ -131,6 +131,8 @@ sections! {
     42 releases Written::IfUsed,
     43 candidates Written::IfUsed,
     108 release_trials Written::IfUsed,
+    150 release_backups Written::IfUsed,
+    151 data_rollbacks Written::IfUsed,
     93 plain_texts Written::IfUsed,
     98 value_rollbacks Written::IfUsed,
     99 reserved_variables Written::IfUsed,

@@ -359,6 +359,47 @@ impl<'a> DataSteps<'a> {
         projects.into_iter().filter_map(describe).collect()
     }
 
+    /// True if these data have exactly the steps of this release, beyond doubt.
+    pub fn fits_release(&self, project: &GroupName, number: u64, history: &StepHistory) -> bool {
+        let release = self.state.find_release(project, number);
+        let orders = release.map(|it| self.compare_with_release(project, number, it, history));
+        orders.is_some_and(|orders| orders.iter().all(|order| order.is_eq()))
+            && history.iter().all(|mark| mark.project != *project || !mark.is_uncertain)
+    }
+
+    pub(crate) fn has_step(&self, name: &ServiceName) -> bool {
+        self.steps.contains_key(name)
+    }
+
+    /// For each step of the release, and each later one, whether the data are behind or ahead of the release.
+    fn compare_with_release(
+        &self,
+        project: &GroupName,
+        number: u64,
+        release: &Release,
+        history: &StepHistory,
+    ) -> Vec<Ordering> {
+        let state = self.state;
+        let steps = ProjectFile::of_release(state, &release.members).list_steps_on(&self.slot.service);
+        let mut orders = Vec::from_iter(steps.iter().map(|(step, parts)| {
+            let completion =
+                release.members.get(&step.name).and_then(|it| it.completed.values().max_by_key(|end| end.at));
+            self.compare_run(
+                find_oldest_mark(history, &step.name, Some(parts)),
+                (project, number),
+                step,
+                completion,
+            )
+        }));
+        let others =
+            history.iter().filter(|it| it.project == *project && !release.members.contains_key(&it.step));
+        let original = state.find_original_release(project, number);
+        let later =
+            others.filter_map(|mark| mark.run).map(|run| self.compare_releases(project, run, original));
+        orders.extend(later.filter(|order| order.is_gt()));
+        orders
+    }
+
     /// The newest release whose steps are exactly those of the data. With `may_be_older`, the next best is one that they
     /// lack nothing of, which is how it ran after the release of those steps had failed.
     fn find_fitting_release(
@@ -368,35 +409,16 @@ impl<'a> DataSteps<'a> {
         may_be_older: bool,
     ) -> Option<u64> {
         let state = self.state;
-        let judge = |number: u64, release: &Release| {
-            let steps = ProjectFile::of_release(state, &release.members).list_steps_on(&self.slot.service);
-            let mut orders = Vec::from_iter(steps.iter().map(|(step, parts)| {
-                let completion = release
-                    .members
-                    .get(&step.name)
-                    .and_then(|it| it.completed.values().max_by_key(|end| end.at));
-                self.compare_run(
-                    find_oldest_mark(history, &step.name, Some(parts)),
-                    (project, number),
-                    step,
-                    completion,
-                )
-            }));
-            let others =
-                history.iter().filter(|it| it.project == *project && !release.members.contains_key(&it.step));
-            let original = state.find_original_release(project, number);
-            let later =
-                others.filter_map(|mark| mark.run).map(|run| self.compare_releases(project, run, original));
-            orders.extend(later.filter(|order| order.is_gt()));
-            orders
-        };
         let running = state.find_running_release(project);
         let possible = state.releases_of(project).filter(|(number, release)| {
             release.fate == ReleaseFate::Done
                 && Some(*number) != running
                 && state.plan_project_rollback(project, Some(*number)).is_ok()
         });
-        let judged = Vec::from_iter(possible.map(|(number, release)| (number, judge(number, release))));
+        let judged =
+            Vec::from_iter(possible.map(|(number, release)| {
+                (number, self.compare_with_release(project, number, release, history))
+            }));
         let exact = judged.iter().find(|(_, orders)| orders.iter().all(|order| order.is_eq()));
         let older =
             judged.iter().find(|(_, orders)| may_be_older && orders.iter().all(|order| order.is_ge()));

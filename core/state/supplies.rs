@@ -171,6 +171,11 @@ impl State {
             wanted
                 .extend(supplies.chain(images).map(|supply| WantedSupply { supply, since: candidate.since }));
         }
+        for (project, rollback) in self.data_rollbacks.iter() {
+            let images = self.list_data_rollback_images(project).filter(|(home, _)| *home == node);
+            let images = images.into_iter().flat_map(|(_, images)| images);
+            wanted.extend(images.map(|supply| WantedSupply { supply, since: rollback.since }));
+        }
         for (slot, claim) in self.claims_on_node(node) {
             let Some(service) = self.services.get(&slot.service) else { continue };
             if claim.version < service.version && !service.is_job() && is_in_use(service) {

@@ -37,6 +37,7 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
         allow_empty,
         until_ms,
         erase_first,
+        with_release,
         options: _,
     } = request;
     let is_for_all = [RESTORE, BACK_UP, KEEP_CURRENT, ACCEPT_STEPS].contains(&action.as_str());
@@ -120,6 +121,11 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
             &format!("name {found}"),
         );
     }
+    if *with_release {
+        let order = state.plan_data_with_release(&found, change);
+        let order = order.map_err(|why| crate::write::rejection_error(&why, state.revision))?;
+        return Ok(Command::RollBackWithData(Box::new(order)));
+    }
     Ok(Command::ChangeData(found, change))
 }
 
@@ -153,7 +159,9 @@ pub(super) fn parse_existing_data(request: &DeployServiceRequest) -> Result<Opti
 /// Checks against the view that the chosen copy exists, because State does not know which folders the nodes have. A
 /// mistyped copy would stop the instance, which would then wait for data that do not exist.
 pub(super) fn check_copy_exists(view: &ClusterView, command: &Command) -> Result<(), ApiError> {
-    let Command::ChangeData(slot, DataChange::UseCopy { node, generation }) = command else { return Ok(()) };
+    let Some((slot, DataChange::UseCopy { node, generation })) = command.find_data_change() else {
+        return Ok(());
+    };
     let Some(data) = view.data.get(&slot.to_string()) else { return Ok(()) };
     let name = format!("{node}@{generation}");
     if let Some(copy) = data.copies.iter().find(|copy| copy.name() == name && !copy.missing) {

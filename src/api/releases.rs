@@ -7,7 +7,8 @@ use quorate_proto as proto;
 use quorate_proto::error::ApiError;
 use quorate_proto::{FieldChange, ListReleasesRequest, ListReleasesResponse};
 use quorate_state::{
-    CandidateRelease, Release, ReleaseFate, ReleaseMember, ReleaseMembers, ReleaseTurn, State,
+    CandidateRelease, DataRollback, DataRollbackStage, Release, ReleaseFate, ReleaseMember, ReleaseMembers,
+    ReleaseTurn, State,
 };
 use quorate_view::recall_members;
 
@@ -37,6 +38,10 @@ pub(super) fn list_releases(
             )
         })
     };
+    let newest = state.releases_of(&project).next();
+    let has_failed =
+        newest.is_some_and(|(_, it)| matches!(it.fate, ReleaseFate::Held | ReleaseFate::TakenBack));
+    let offer = has_failed.then(|| state.offer_data_rollback(&project, None)).flatten();
     let mut response = ListReleasesResponse {
         revision: state.revision.0,
         project: project.to_string(),
@@ -44,6 +49,8 @@ pub(super) fn list_releases(
         current,
         has_running_step: state.find_running_step(&project).is_some(),
         candidate: candidate.map(|candidate| describe_candidate(state, &project, candidate)),
+        data_rollback: state.data_rollbacks.get(&project).map(describe_data_rollback),
+        backup_before_failure: offer.map(|(_, backup)| backup.id.to_string()),
         ..ListReleasesResponse::default()
     };
     for (number, release) in state.releases_of(&project) {
@@ -51,7 +58,11 @@ pub(super) fn list_releases(
         let before =
             state.releases_of(&project).find(|(other, it)| *other < number && it.fate == ReleaseFate::Done);
         item.reverts_secrets = state.reverts_secrets(&project, number);
+        item.backup = state.find_release_backup(&project, number).map(|id| id.to_string());
         if !request.brief {
+            let is_past = release.fate == ReleaseFate::Done && number != newest.map_or(0, |(it, _)| it);
+            let fitting = is_past.then(|| state.find_fitting_backup(&project, number)).flatten();
+            item.fitting_backup = fitting.map(|backup| backup.id.to_string());
             let own = recall_members(state, &project, release, release.at);
             if let Some((_, before)) = before {
                 let replaced = recall_members(state, &project, before, release.at);
@@ -120,6 +131,15 @@ fn describe_release(number: u64, release: &Release) -> proto::ProjectRelease {
     }
 }
 
+fn describe_data_rollback(rollback: &DataRollback) -> proto::DataRollback {
+    let stage = match rollback.stage {
+        DataRollbackStage::Fetching | DataRollbackStage::Pending => proto::DataRollbackStage::Pending,
+        DataRollbackStage::Done => proto::DataRollbackStage::Done,
+        DataRollbackStage::Dropped => proto::DataRollbackStage::Dropped,
+    };
+    proto::DataRollback { revision: rollback.since.0, release: rollback.release, stage: stage.into() }
+}
+
 fn describe_candidate(
     state: &State,
     project: &GroupName,
@@ -136,6 +156,7 @@ fn describe_candidate(
     proto::ReleaseCandidate {
         number: candidate.number,
         is_prepared: candidate.is_prepared,
+        awaits_backup: state.awaits_release_backup(project),
         members: members.collect(),
         running_step: state.find_running_step(project).map(|slot| slot.service.to_string()),
         irreversible: state.find_irreversible_member(candidate).map(ToString::to_string),

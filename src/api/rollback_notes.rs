@@ -13,7 +13,7 @@ use quorate_state::{RollbackKind, RollbackValues, State};
 use tokio::time::{Instant, timeout_at};
 
 use crate::ports::NodeApi;
-use crate::rollouts::{choose_values, plan_project_rollback};
+use crate::rollouts::{choose_values, plan_project_rollback, without_data};
 
 /// How long the notes may wait for the keys of secrets, which may have to come from another node.
 const KEY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -96,6 +96,7 @@ fn join_names(names: &BTreeSet<String>) -> String {
 }
 
 pub(super) async fn note_on_values(node_api: &dyn NodeApi, state: &State, command: &Command) -> Vec<String> {
+    let command = &*without_data(command);
     let Some((earlier, target)) = list_restored(state, command, RollbackValues::Earlier) else {
         return Vec::new();
     };

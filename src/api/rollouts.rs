@@ -1,10 +1,12 @@
 //! Builds the commands for rollbacks and for controlling rollouts.
 
+use std::borrow::Cow;
+
 use quorate_model::ids::{GroupName, ServiceName, Version};
 use quorate_model::level::FeatureLevel;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{FieldChange, RollBackServiceRequest, SteerRolloutRequest};
-use quorate_state::command::{Command, RolloutAction};
+use quorate_state::command::{Command, DataRollbackOrder, RolloutAction};
 use quorate_state::{ProjectRollback, RollbackKind, RollbackValues, State};
 
 use super::deploy;
@@ -13,6 +15,15 @@ use super::deploy;
 pub(super) fn rollback_command(state: &State, request: &RollBackServiceRequest) -> Result<Command, ApiError> {
     let service = crate::lookup::find_service_or_stack(state, &request.service)?;
     let to = request.to.map(Version);
+    if request.with_data {
+        return build_data_rollback(state, &service, request);
+    }
+    if !request.backup.is_empty() {
+        return Err(ApiError::usage(
+            "only a rollback with data takes a backup",
+            "remove it, or add with_data",
+        ));
+    }
     // Until the upgrade is finished, `apply` would also roll back the protection of data.
     if state.level < FeatureLevel::V0_12
         && let Ok(earlier) = state.spec_for_rollback(&service, to)
@@ -41,6 +52,35 @@ pub(super) fn rollback_command(state: &State, request: &RollBackServiceRequest) 
         .spec_for_rollback(&service, to)
         .map_err(|why| crate::write::rejection_error(&why, state.revision))?;
     Ok(Command::Deploy { spec })
+}
+
+fn build_data_rollback(
+    state: &State,
+    name: &ServiceName,
+    request: &RollBackServiceRequest,
+) -> Result<Command, ApiError> {
+    let project = state.find_project(name).ok_or_else(|| {
+        let whole = state.project_of(name).and_then(|project| state.name_project(project));
+        let remedy = whole.map_or_else(
+            || format!("roll it back, and restore its data as `quorate state {name}` describes"),
+            |whole| format!("name {whole}"),
+        );
+        ApiError::usage(format!("only a whole project goes back with its data, and {name} is none"), remedy)
+    })?;
+    let shown = (!request.backup.is_empty()).then(|| request.backup.parse()).transpose();
+    let shown = shown.map_err(|why: String| ApiError::usage(why, "take the id from the plan"))?;
+    let order = state
+        .plan_data_rollback(&project, request.to, shown)
+        .map_err(|why| crate::write::rejection_error(&why, state.revision))?;
+    Ok(Command::RollBackWithData(Box::new(DataRollbackOrder { with_values: request.with_values, ..order })))
+}
+
+/// The command that changes the same code as this one, and no data.
+pub(super) fn without_data(command: &Command) -> Cow<'_, Command> {
+    match command {
+        Command::RollBackWithData(order) => Cow::Owned(order.to_plain_rollback()),
+        other => Cow::Borrowed(other),
+    }
 }
 
 pub(super) fn steering_command(request: &SteerRolloutRequest) -> Result<Command, ApiError> {
@@ -80,6 +120,7 @@ pub(super) fn plan_project_rollback(
 
 /// Lists the changes that a command makes to the specs of its service or project.
 pub(super) fn list_spec_changes(state: &State, command: &Command) -> Vec<FieldChange> {
+    let command = &*without_data(command);
     if let Some((_, rollback)) = plan_project_rollback(state, command, choose_values(command)) {
         let changed = rollback.members.values().flat_map(|member| deploy::list_changes(state, &member.spec));
         // Each service that comes or goes has a line of its own.

@@ -9,7 +9,7 @@ use quorate_proto::PlanResponse;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_state::command::{Command, DataChange, RolloutAction};
 use quorate_state::{FoundBackup, State};
-use quorate_view::way_back::{WayBackPlan, plan_data_choice, plan_rollback};
+use quorate_view::way_back::{WayBackPlan, plan_data_choice, plan_data_rollback, plan_rollback};
 
 use crate::ports::NodeApi;
 use crate::{data, read, write};
@@ -27,6 +27,7 @@ fn is_way_back(command: &Command) -> bool {
         ),
         Command::RollBack { .. }
         | Command::RollBackWithValues { .. }
+        | Command::RollBackWithData(_)
         | Command::SteerRollout { action: RolloutAction::Undo, .. } => true,
         _ => false,
     }
@@ -84,12 +85,18 @@ async fn plan(
     command: &Command,
     found: Option<&FoundBackup>,
 ) -> Result<Option<WayBackPlan>, ApiError> {
-    let Command::ChangeData(slot, _) = command else {
+    let Some((slot, _)) = command.find_data_change() else {
         check_returning_mounts(node_api, state, after).await?;
         return plan_safe_rollback(state, after, command);
     };
     let (view, _) = read::load_view(node_api, true).await?;
     let row = view.data.get(&slot.to_string()).map(AsRef::as_ref);
+    if let Command::RollBackWithData(order) = command {
+        if let Ok(switched) = state.rehearse(&order.to_plain_rollback(), view.at) {
+            check_returning_mounts(node_api, state, &switched).await?;
+        }
+        return Ok(plan_data_rollback((state, after), order, row, found, view.at));
+    }
     Ok(plan_data_choice((state, after), command, row, found, view.at))
 }
 
@@ -117,14 +124,14 @@ pub(super) async fn complete_dry_run(
     if !is_way_back(command) {
         return preview;
     }
-    if let Command::ChangeData(..) = command {
+    if command.find_data_change().is_some() {
         data::check_copy_exists(&read::load_view(node_api, true).await?.0, command)?;
     }
     let after =
         state.rehearse(command, cluster_now()).map_err(|why| write::rejection_error(&why, state.revision))?;
     let mut found = None;
     let mut unchecked = None;
-    if let Command::ChangeData(slot, change) = command
+    if let Some((slot, change)) = command.find_data_change()
         && !matches!(change, DataChange::StartEmpty | DataChange::UseCopy { .. })
     {
         let target = find_restoring_node(&after, slot, preview.as_ref().ok());

@@ -358,6 +358,12 @@ impl BackupCatalog {
             .collect()
     }
 
+    /// This cluster's backups with these ids, as far as they are among the `checked` ones.
+    pub(crate) fn list_checked(&self, ids: &[BackupId], checked: &[DataBackup]) -> Vec<&CatalogEntry> {
+        let own = self.own.iter().filter(|entry| entry.maker == self.us && checked.contains(&entry.backup));
+        own.filter(|entry| ids.contains(&entry.backup.id)).collect()
+    }
+
     pub(crate) fn remove(&mut self, snapshots: &[String]) {
         self.own.retain(|entry| !snapshots.contains(&entry.snapshot));
         self.others.retain(|entry| !snapshots.contains(&entry.snapshot));

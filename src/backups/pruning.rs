@@ -15,7 +15,7 @@ use quorate_model::data::DataSource;
 use quorate_model::data_backup::{BackupId, DataBackup, WantedBackup};
 use quorate_model::ids::{InstanceId, SlotId};
 use quorate_model::retention::{BackupCalendar, Retention};
-use quorate_state::State;
+use quorate_state::{ReleaseBackupIds, State};
 
 use crate::BackupNode;
 use crate::catalog::BackupCatalog;
@@ -116,7 +116,12 @@ impl Pruning<'_> {
                 && is_source(node, &state, id)
         })?;
         let chosen = list_chosen(&state, &id.slot, &restic.repository)?;
-        let mut surplus = catalog.list_surplus(policy.retention(), checked);
+        let ReleaseBackupIds { kept, expired } = state.list_release_backups(&id.slot);
+        let of_releases = catalog.list_checked(&[kept, expired.clone()].concat(), checked);
+        let mut scheduled = catalog.clone();
+        scheduled.remove(&Vec::from_iter(of_releases.iter().map(|entry| entry.snapshot.clone())));
+        let mut surplus = scheduled.list_surplus(policy.retention(), checked);
+        surplus.extend(catalog.list_checked(&expired, checked));
         surplus.retain(|entry| !chosen.contains(&entry.backup.id));
         Some(surplus.into_iter().map(|entry| entry.snapshot.clone()).collect())
     }

@@ -18,6 +18,7 @@ use crate::output_format::{OutputFormat, print, print_json, print_note};
 use crate::releases::fetch::find_releases;
 use crate::releases::follow::{BegunRelease, wait_for_release};
 use crate::releases::versions::{StackOwner, show_releases};
+use crate::releases::with_data::roll_back_with_data;
 use crate::report::{WriteReport, report_deploy, report_write};
 use crate::stacks::{is_stack, list_running_members};
 use crate::table::{TextTable, format_time};
@@ -50,6 +51,7 @@ pub struct VersionsArgs {
   quorate rollback web --wait
   quorate rollback web --to 3 --dry-run
   quorate rollback shop            a whole Compose project, to its previous release
+  quorate rollback shop --with-data --wait
 
 A rollback keeps the current number of instances, and the current secrets of a project. It does not
 wait for canaries, approval or a maintenance window.")]
@@ -62,6 +64,12 @@ pub struct RollbackArgs {
     /// Also bring back the variables and secrets that a Compose project had then
     #[arg(long)]
     with_values: bool,
+    /// Also restore the project's backup from before the undone release; this loses every write since
+    #[arg(long)]
+    with_data: bool,
+    /// Skip the prompt of --with-data by repeating the project's name
+    #[arg(long, value_name = "PROJECT", requires = "with_data")]
+    confirm: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -100,12 +108,17 @@ fn parse_version(text: &str) -> Result<u64, String> {
 
 impl RollbackArgs {
     pub(super) fn to_change(&self) -> Change {
-        Change::RollBack(RollBackServiceRequest {
+        Change::RollBack(self.to_request())
+    }
+
+    fn to_request(&self) -> RollBackServiceRequest {
+        RollBackServiceRequest {
             service: self.target.service.clone(),
             to: self.to,
             with_values: self.with_values,
-            options: None,
-        })
+            with_data: self.with_data,
+            ..Default::default()
+        }
     }
 }
 
@@ -127,6 +140,9 @@ impl RolloutCommand {
 
 pub(super) async fn roll_back_service(client: &mut ApiClient, args: &RollbackArgs) -> Result<(), ApiError> {
     let RolloutTarget { service, wait } = &args.target;
+    if args.with_data {
+        return roll_back_with_data(client, args.to_request(), args.confirm.as_deref(), wait).await;
+    }
     let has_members = is_stack(client, service).await?;
     let answer = client.submit(args.to_change()).await?;
     if has_members || answer.release > 0 {

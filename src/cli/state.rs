@@ -4,6 +4,7 @@ use clap::{ArgGroup, Args};
 use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
 use quorate_model::job::format_utc;
+use quorate_model::level::FeatureLevel;
 use quorate_model::project_database::DatabaseVersion;
 use quorate_model::stack_volumes::RestoreScope;
 use quorate_model::units::WallMs;
@@ -70,6 +71,9 @@ pub struct StateArgs {
     /// If the backup does not fit beside the current data, back those up and erase them before the download
     #[arg(long, requires = "restore", conflicts_with_all = ["use_copy", "empty", "keep", "erase_volume"])]
     erase_first: bool,
+    /// Also start the release of the project that the backup or the copy belongs to
+    #[arg(long, requires = "decision", conflicts_with_all = ["empty", "keep", "erase_volume", "accept_steps", "use_database"])]
+    with_release: bool,
     /// Erase a volume that no service of the stack uses any more
     #[arg(long, value_name = "NAME")]
     erase_volume: Option<String>,
@@ -254,6 +258,7 @@ struct Decision<'a> {
     change: DataChange,
     /// Describes the data that the instance will start on; `None` if it keeps its current data.
     start: Option<String>,
+    with_release: bool,
 }
 
 impl<'a> Decision<'a> {
@@ -273,6 +278,7 @@ impl<'a> Decision<'a> {
         if let Some(version) = args.use_database {
             let start = Some(format!("the replaced database {version}, with its present files"));
             return Ok(Self {
+                with_release: false,
                 data,
                 change: DataChange::ChangeDatabase(DatabaseChange::Use(version)),
                 start,
@@ -293,11 +299,17 @@ impl<'a> Decision<'a> {
                 (args.erase_volume.clone().map_or(DataChange::KeepCurrent, DataChange::EraseVolume), None)
             }
         };
-        Ok(Self { data, change, start })
+        // An earlier node would ignore the flag, and change only the data.
+        if args.with_release && view.cluster.level < FeatureLevel::V0_14 {
+            let message = "--with-release needs a cluster whose upgrade to 0.14 is finished";
+            return Err(ApiError::usage(message, "run `quorate version --finish-upgrade`"));
+        }
+        Ok(Self { data, change, start, with_release: args.with_release })
     }
 
     fn to_request(&self) -> ChooseDataRequest {
-        quorate_cockpit::messages::data_request(self.data.instance.clone(), &self.change).unwrap_or_default()
+        let request = quorate_cockpit::messages::data_request(self.data.instance.clone(), &self.change);
+        ChooseDataRequest { with_release: self.with_release, ..request.unwrap_or_default() }
     }
 }
 

@@ -117,6 +117,7 @@ fn build_change(command: &Command) -> Option<Change> {
                 service: service.to_string(),
                 to: to.map(|to| to.0),
                 options,
+                ..Default::default()
             })
         }
         Command::SteerRollout { service, action } => Change::Steer(SteerRolloutRequest {
@@ -151,6 +152,7 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::DeployWithData { .. }
         | Command::DeployRelease { .. }
         | Command::AdvanceRelease { .. }
+        | Command::RollBackWithData(_)
         | Command::EndClaim { .. }
         | Command::EndOldSecret
         | Command::RecordExec(_)

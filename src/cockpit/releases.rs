@@ -64,6 +64,7 @@ fn read_list(list: &ListReleasesResponse) -> ReleaseList {
         items: list.items.iter().map(|release| read_release(list, release)).collect(),
         current: (list.current > 0).then_some(list.current),
         is_prepared: candidate.is_some_and(|it| it.is_prepared),
+        awaits_backup: candidate.is_some_and(|it| it.awaits_backup),
         irreversible: irreversible.map(|service| shorten_member(&list.project, service).to_owned()),
     }
 }
@@ -87,6 +88,7 @@ fn read_release(list: &ListReleasesResponse, release: &ProjectRelease) -> Listed
         by: release.by.clone(),
         commit: release.commit.clone(),
         restores: release.restores,
+        fitting_backup: release.fitting_backup.clone(),
         failure: release.failure.clone(),
         failed_service: release.failed_service.as_ref().and_then(|service| service.parse().ok()),
         summaries: summaries

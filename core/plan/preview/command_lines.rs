@@ -234,3 +234,10 @@ pub(crate) fn describe_rewritten_files(before: &State, after: &State, command: &
         )
     })
 }
+
+/// `after` is the State that the commands leave.
+pub(crate) fn note_release_backup(after: &State, commands: &[Command]) -> Option<String> {
+    let [Command::DeployRelease { order, .. }] = commands else { return None };
+    after.find_missing_release_backup(&order.project)?;
+    Some(format!("the release takes a backup of {} before it changes anything", order.project))
+}

@@ -9,16 +9,16 @@ use quorate_model::ids::{NodeId, Revision, SlotId};
 use quorate_model::observation::{Observed, Verdicts};
 use quorate_model::standby::CopyLag;
 use quorate_model::units::{Millis, WallMs};
-use quorate_state::command::{Actor, Command, DataChange, Proposal};
+use quorate_state::command::{Actor, Command, DataChange, DataRollbackOrder, Proposal};
 use quorate_state::plan_report::{
     DisplacedInstance, ForecastItem, MembershipStep, Plan, Preview, StepKind, Subject, WaitCause, WaitReason,
     describe_canary_choice,
 };
-use quorate_state::{Claim, Rejection, ReleaseTurn, State};
+use quorate_state::{Claim, RecordTable, Rejection, ReleaseTurn, State};
 
 use crate::data::conversion_checks::check_conversion;
 use crate::preview::command_lines::{
-    ForeseenLine, describe_command, describe_rewritten_files, describe_unforeseen,
+    ForeseenLine, describe_command, describe_rewritten_files, describe_unforeseen, note_release_backup,
 };
 use crate::preview::consequences::{
     ToleranceChange, digest_changes, find_tolerance_change, list_changed_slots, max_step_time,
@@ -72,6 +72,15 @@ fn skip_running_steps(state: &mut State, commands: &[Command]) -> Option<String>
     Some(format!("the whole deploy, because release {number} of {project} is running its step {step}"))
 }
 
+fn assume_backup(order: &DataRollbackOrder) -> Command {
+    let mut order = order.clone();
+    if let DataChange::RestoreStack { wanted, .. } | DataChange::RestoreErasing { wanted, .. } = order.change
+    {
+        order.change = DataChange::Restore(wanted);
+    }
+    Command::RollBackWithData(Box::new(order))
+}
+
 /// Previews these commands at the revision of `state`. If a command is refused, the preview holds only that rejection.
 pub fn preview_commands(
     state: &State,
@@ -92,6 +101,7 @@ pub fn preview_commands(
                 | DataChange::RestoreStack { wanted, .. }
                 | DataChange::RestoreErasing { wanted, .. },
             ) => &Command::ChangeData(slot.clone(), DataChange::Restore(*wanted)),
+            Command::RollBackWithData(order) => &assume_backup(order),
             other => other,
         };
         // The same checks that the leader makes before proposing.
@@ -111,6 +121,7 @@ pub fn preview_commands(
     if let Some(wait) = step_wait {
         return Preview { revision: state.revision, waiting: vec![wait], ..Preview::default() };
     }
+    let backup_note = note_release_backup(&after, commands);
     let observed = &hear_alive_nodes(as_leader(observed), verdicts);
     let baseline = Forecast::from_state(state.clone(), observed, verdicts, options.at);
     let with_commands = Forecast::from_state(after, observed, verdicts, options.at);
@@ -181,6 +192,7 @@ pub fn preview_commands(
             preview.tolerance = change.as_ref().map(ToleranceChange::describe);
         }
     }
+    preview.notes.extend(backup_note);
     preview.actions = preview.steps.iter().map(|step| step.text.clone()).collect();
     for command in commands {
         if let Command::Fence { node, .. } = command {
@@ -343,6 +355,8 @@ struct Forecast {
 
 impl Forecast {
     fn from_state(mut state: State, observed: &Observed, verdicts: &Verdicts, at: WallMs) -> Self {
+        // A forecast cannot make a backup, so it assumes that each release gets its own.
+        state.release_backups = RecordTable::default();
         let before = state.clone();
         let mut forecast = Forecast::default();
         let folders = ReportedFolders { observed, at };

@@ -5,8 +5,8 @@ use quorate_model::ids::{GroupName, NodeId, ServiceName, SlotId};
 use quorate_state::command::{Command, ReleaseStep};
 use quorate_state::plan_report::{NodeUnfitness, Refusal, WaitCause};
 use quorate_state::{
-    Act, CandidateRelease, ChangedMember, ReleaseFate, ReleaseTurn, RolloutRecord, RolloutStage,
-    ServiceRecord, slot_range,
+    Act, CandidateRelease, ChangedMember, DataRollback, DataRollbackStage, ReleaseFate, ReleaseTurn,
+    RolloutRecord, RolloutStage, ServiceRecord, slot_range,
 };
 
 use crate::context::PlanContext;
@@ -14,7 +14,7 @@ use crate::relations::node_filter::has_never_fitted;
 use crate::releases::answers::{awaits_last_answers, measure_baselines};
 use crate::releases::data::{choose_conclusion, stop_halted_writers};
 use crate::releases::rollout_failure::{explain_dead_version, find_inherited_failure};
-use crate::releases::supplies::MissingSupply;
+use crate::releases::supplies::{MissingSupply, find_missing_supply};
 use crate::releases::waits::{find_cordon_obstacle, find_missing_for_release};
 
 /// Comes last in a pass, because the end of a release creates versions and deletes services.
@@ -32,6 +32,30 @@ pub(crate) fn drive_releases(ctx: &mut PlanContext<'_>) {
                 step,
             });
         }
+    }
+    for (project, rollback) in ctx.state.data_rollbacks.iter() {
+        if let Some(step) = judge_rollback_images(ctx, project, rollback) {
+            let number = rollback.release;
+            ctx.push_command(Command::AdvanceRelease { project: project.clone(), number, step });
+        }
+    }
+}
+
+/// The project is stopped for a rollback with data only once its node could start the earlier release.
+fn judge_rollback_images(
+    ctx: &PlanContext<'_>,
+    project: &GroupName,
+    rollback: &DataRollback,
+) -> Option<ReleaseStep> {
+    if rollback.stage != DataRollbackStage::Fetching {
+        return None;
+    }
+    let (node, images) = ctx.state.list_data_rollback_images(project)?;
+    ctx.last_contact(node).filter(|_| ctx.is_alive(node))?;
+    match find_missing_supply(ctx, node, &images, rollback.since) {
+        None => Some(ReleaseStep::FetchedForData(None)),
+        Some(MissingSupply::Failed(reason)) => Some(ReleaseStep::FetchedForData(Some(reason.to_string()))),
+        Some(MissingSupply::Pending(_)) => None,
     }
 }
 
@@ -60,6 +84,9 @@ fn choose_step<'a>(
         let mut rollouts = candidate.changes.keys().filter_map(|name| ctx.state.rollouts.get(name));
         let is_ready = rollouts.all(|progress| progress.stage != RolloutStage::Scheduled)
             && find_missing_for_release(ctx, project).is_none();
+        if ctx.state.find_missing_release_backup(project).is_some() {
+            return (is_ready && ctx.state.is_release_backup_due(project)).then_some(ReleaseStep::BackUp);
+        }
         let sites = measure_baselines(ctx, project).filter(|_| is_ready)?;
         return Some(if sites.is_empty() {
             ReleaseStep::Prepared

@@ -61,6 +61,9 @@ pub(crate) fn explain_release_wait(ctx: &PlanContext<'_>, name: &ServiceName) ->
     {
         return Some(WaitCause::Other(reason));
     }
+    if ctx.state.find_missing_release_backup(project).is_some() {
+        return Some(WaitCause::Throttled(Throttle::ReleaseBackup(project.clone(), number)));
+    }
     Some(WaitCause::Throttled(match ctx.state.find_member_ahead(candidate, name) {
         Some(ahead) => Throttle::ReleaseOrder(ahead.clone(), number),
         None => Throttle::ReleaseTurn(number),

@@ -52,6 +52,7 @@ impl OperatorCommand {
             Command::DeleteService { .. } => Self::Delete,
             Command::PurgeService { .. } => Self::Purge,
             Command::RollBack { .. } | Command::RollBackWithValues { .. } => Self::RollBack,
+            Command::RollBackWithData(_) => Self::RollBack,
             Command::SteerRollout { .. } => Self::SteerRollout,
             Command::ChangeHold(_, HoldChange::Begin { .. }) => Self::Hold,
             Command::ChangeHold(_, HoldChange::Release) => Self::Unhold,

@@ -262,6 +262,7 @@ impl EntryApplier<'_> {
             }
         }
         self.state.data_backups.insert(slot.clone(), record);
+        self.follow_release_backup(slot, news);
         Ok(Reply::Accepted)
     }
 }

@@ -17,6 +17,9 @@ mod data;
 mod data_backups;
 mod data_moves;
 #[cfg(test)]
+mod data_rollback_tests;
+mod data_rollbacks;
+#[cfg(test)]
 mod database_backup_tests;
 mod database_backups;
 mod database_duties;
@@ -82,6 +85,7 @@ mod recovery;
 #[cfg(test)]
 mod recovery_tests;
 mod relations;
+mod release_backups;
 mod release_rollback;
 mod release_trials;
 mod release_turns;
@@ -250,6 +254,7 @@ impl EntryApplier<'_> {
             self.follow_node_change(&proposal.command);
             self.follow_rebuild(&proposal.command);
             self.follow_gone_hosts();
+            self.follow_data_rollbacks();
         }
         let answer = Answer { revision: self.state.revision, result };
         self.audit.extend(AuditRecord::of_answer(proposal, &answer));
@@ -328,6 +333,7 @@ impl EntryApplier<'_> {
             Command::RollBackWithValues { service, to } => {
                 self.roll_back_on_request(service, *to, RollbackValues::Earlier)
             }
+            Command::RollBackWithData(order) => self.begin_data_rollback(order),
             Command::SteerRollout { service, action } => self.steer_rollout(service, *action),
             Command::SetOnFailure(choice) => self.set_on_failure(*choice),
             Command::SetGroupRules { group, rules } => self.set_group_rules(group, rules),
@@ -356,7 +362,7 @@ impl EntryApplier<'_> {
             Command::DeployWithData { specs, data } => self.deploy_with_data(specs, data),
             Command::DeployRelease { specs, order } => self.deploy_release(specs, order),
             Command::AdvanceRelease { project, number, step } => self.advance_release(project, *number, step),
-            Command::ChangeData(slot, change) => self.change_data(slot, change),
+            Command::ChangeData(slot, change) => self.change_data_with_release(slot, change),
             Command::SetExecRole(role) => Ok(self.set_exec_role(*role)),
             Command::SetMaxLoss(max_loss) => self.set_max_loss(*max_loss),
             Command::SetIsolationDefault(value) => self.set_isolation_default(*value),
@@ -454,6 +460,7 @@ impl EntryApplier<'_> {
                 let own = (format!("project {}", id.stack_name()), newest.changed);
                 newest.members.keys().filter_map(service).chain([own]).max_by_key(|(_, changed)| *changed)
             }
+            Command::RollBackWithData(order) => self.command_subject(&order.to_plain_rollback()),
             Command::Scale { service: id, .. }
             | Command::SteerJob(id, _)
             | Command::ChangeHold(id, _)

@@ -5,6 +5,7 @@ use quorate_model::ids::{GroupName, ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::ServiceRole;
 
+use super::releases::ReleaseKind;
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::ReleaseOrder;
 use crate::event::Severity;
@@ -20,6 +21,27 @@ impl EntryApplier<'_> {
         to: Option<u64>,
         values: RollbackValues,
     ) -> CommandResult {
+        self.check_no_data_rollback(project)?;
+        self.return_to_release(project, to, values, ReleaseKind::Rollback)
+    }
+
+    /// Only for a project whose containers are all stopped, and that has no unfinished release.
+    pub(super) fn roll_back_at_once(
+        &mut self,
+        project: &GroupName,
+        to: u64,
+        values: RollbackValues,
+    ) -> CommandResult {
+        self.return_to_release(project, Some(to), values, ReleaseKind::RollbackAtOnce)
+    }
+
+    fn return_to_release(
+        &mut self,
+        project: &GroupName,
+        to: Option<u64>,
+        values: RollbackValues,
+        name_kind: fn(u64) -> ReleaseKind,
+    ) -> CommandResult {
         let rollback = self.state.plan_project_rollback_with(project, to, values)?;
         let because = describe_request(&self.requester_name());
         let replaces = self.state.candidates.get(project).map(|candidate| candidate.number);
@@ -34,7 +56,8 @@ impl EntryApplier<'_> {
                     ..ReleaseOrder::new(project.clone())
                 };
                 let store = |entry: &mut Self| entry.restore_members(&rollback, &because);
-                let reply = entry.begin_release(&order, Some(number), rollback.members.clone(), store)?;
+                let reply =
+                    entry.begin_release(&order, name_kind(number), rollback.members.clone(), store)?;
                 let newest = entry.state.releases_of(project).next().map(|(newest, _)| newest);
                 let is_recorded =
                     values == RollbackValues::Earlier && entry.state.level >= FeatureLevel::V0_14;

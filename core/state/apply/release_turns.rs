@@ -22,10 +22,18 @@ impl EntryApplier<'_> {
         number: u64,
         step: &ReleaseStep,
     ) -> CommandResult {
+        if let ReleaseStep::FetchedForData(failure) = step {
+            return self.record_rollback_images(project, number, failure.as_ref());
+        }
         if self.state.candidates.get(project).is_none_or(|candidate| candidate.number != number) {
             return Err(refused(format!("release {number} of {project} has ended"), "look again"));
         }
+        if matches!(step, ReleaseStep::Prepared | ReleaseStep::PreparedWithBaselines(_)) {
+            self.check_release_backup_made(project)?;
+        }
         match step {
+            ReleaseStep::BackUp => self.request_release_backup(project, number)?,
+            ReleaseStep::FetchedForData(_) => {}
             ReleaseStep::Prepared => _ = self.state.candidates.update(project, |it| it.is_prepared = true),
             ReleaseStep::Through(names) => {
                 names.iter().for_each(|name| self.restart_watch(name));

@@ -18,6 +18,15 @@ use crate::{
     ReleaseTurn, Reply, ServiceRecord, State, advise,
 };
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReleaseKind {
+    Deploy,
+    /// Deploys this earlier release again.
+    Rollback(u64),
+    /// The same while nothing runs. No service waits for a turn, so the release is done when it begins.
+    RollbackAtOnce(u64),
+}
+
 impl EntryApplier<'_> {
     /// Replies for each spec, and then with the number of the release if there is a new one.
     pub(super) fn deploy_release(
@@ -68,7 +77,8 @@ impl EntryApplier<'_> {
             *entry.state = before.clone();
             entry.events.truncate(events);
             entry.decided_slots = decided_slots;
-            entry.begin_release(order, None, members, store)
+            entry.check_no_data_rollback(project)?;
+            entry.begin_release(order, ReleaseKind::Deploy, members, store)
         })
     }
 
@@ -76,11 +86,15 @@ impl EntryApplier<'_> {
     pub(super) fn begin_release(
         &mut self,
         order: &ReleaseOrder,
-        restores: Option<u64>,
+        kind: ReleaseKind,
         mut members: ReleaseMembers,
         store: impl FnOnce(&mut Self) -> CommandResult,
     ) -> CommandResult {
         let project = &order.project;
+        let restores = match kind {
+            ReleaseKind::Deploy => None,
+            ReleaseKind::Rollback(number) | ReleaseKind::RollbackAtOnce(number) => Some(number),
+        };
         self.check_turn(project, order.replaces)?;
         let before = self.state.clone();
         self.restart_trial(project);
@@ -110,6 +124,9 @@ impl EntryApplier<'_> {
                 None => candidate.changes.remove(name),
             };
         }
+        if matches!(kind, ReleaseKind::RollbackAtOnce(_)) {
+            candidate.changes.clear();
+        }
         candidate.is_prepared = candidate.changes.values().all(|change| change.turn != ReleaseTurn::Waiting);
         self.state.candidates.insert(project.clone(), candidate);
         let reply = store(self)?;
@@ -131,6 +148,9 @@ impl EntryApplier<'_> {
         self.state.releases.insert((project.clone(), number), release);
         if let Some(candidate) = self.state.candidates.get(project) {
             self.state.check_volume_handovers(candidate)?;
+        }
+        if kind == ReleaseKind::Deploy {
+            self.plan_release_backup(project, &before)?;
         }
         self.forget_old_releases(project);
         self.emit_note("project", project, Severity::Ok, format!("release {number} begins"));
@@ -327,6 +347,7 @@ impl EntryApplier<'_> {
     fn forget_release(&mut self, project: &GroupName, number: u64) {
         self.state.releases.remove(&(project.clone(), number));
         self.state.value_rollbacks.remove(&(project.clone(), number));
+        self.state.release_backups.remove(&(project.clone(), number));
     }
 
     /// Follows the removal of a service. The releases go with the last service of their project.
@@ -342,6 +363,7 @@ impl EntryApplier<'_> {
         }
         self.state.candidates.remove(project);
         self.state.release_trials.remove(project);
+        self.state.data_rollbacks.remove(project);
         self.remove_earlier_values(project);
     }
 }

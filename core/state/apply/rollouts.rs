@@ -213,6 +213,14 @@ impl EntryApplier<'_> {
         {
             return self.roll_back_project(&project, None, RollbackValues::Today);
         }
+        let is_scheduled =
+            self.state.rollouts.get(name).is_some_and(|it| it.stage == RolloutStage::Scheduled);
+        if let Some((project, ..)) = self.state.find_member_change(name)
+            && action == RolloutAction::Promote
+            && !is_scheduled
+        {
+            self.check_release_backup_made(project)?;
+        }
         let step = match action {
             RolloutAction::Pause => OperationStep::Pause,
             RolloutAction::Resume => OperationStep::Resume,

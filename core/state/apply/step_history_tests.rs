@@ -20,32 +20,34 @@ use crate::{
     StepSource,
 };
 
-const STACK: &str = "shop.stack/0";
+pub(super) const STACK: &str = "shop.stack/0";
 const STEP: &str = "shop-migrate/0";
 const MINUTE: u64 = 60_000;
 
 /// The steps that some data lack, those of which they have a later run, and the release that fits.
-type Verdict = Option<(usize, usize, Option<u64>)>;
+pub(super) type Verdict = Option<(usize, usize, Option<u64>)>;
 const LACKS_STEP: Verdict = Some((1, 0, Some(1)));
 
-fn project() -> GroupName {
+pub(super) fn project() -> GroupName {
     "shop".parse().unwrap()
 }
 
 /// A stack with the volumes `rows` and `files`, and a service `pg` outside it. Each command takes a minute.
-struct Shop {
-    cluster: Cluster,
-    now: WallMs,
+pub(super) struct Shop {
+    pub(super) cluster: Cluster,
+    pub(super) now: WallMs,
     /// The service that the step starts after, if any.
     after: &'static str,
     /// The slot whose backups are made and restored.
     data: &'static str,
-    backups: Vec<DataBackup>,
+    pub(super) backups: Vec<DataBackup>,
     tags: BackupSteps,
+    /// Further keys of the stack's owner, each after a comma.
+    pub(super) owner_keys: &'static str,
 }
 
 impl Shop {
-    fn new(after: &'static str, data: &'static str) -> Self {
+    pub(super) fn new(after: &'static str, data: &'static str) -> Self {
         let mut cluster = Cluster::of(&["n1", "n2"]);
         cluster.state.level = FeatureLevel::NEWEST;
         let bytes = b"RESTIC_PASSWORD=a".to_vec();
@@ -53,8 +55,15 @@ impl Shop {
         let put = AssetChange::PutConfig { body, replaces: None, is_held: false };
         cluster.ok(Command::ChangeAsset("backup".parse().unwrap(), put));
         cluster.deploy("pg", "state: {dir: data, backup: /b}");
-        let mut shop =
-            Self { cluster, now: WallMs(MINUTE), after, data, backups: Vec::new(), tags: Vec::new() };
+        let mut shop = Self {
+            cluster,
+            now: WallMs(MINUTE),
+            after,
+            data,
+            backups: Vec::new(),
+            tags: Vec::new(),
+            owner_keys: "",
+        };
         let generation = shop.cluster.grant("pg/0", "n1");
         shop.ask(Command::ChangeData(slot("pg/0"), DataChange::Confirm { generation, base: None }));
         shop.deploy(1);
@@ -73,18 +82,18 @@ impl Shop {
         shop
     }
 
-    fn ask(&mut self, command: Command) -> Reply {
+    pub(super) fn ask(&mut self, command: Command) -> Reply {
         self.now.0 += MINUTE;
         let shown = format!("{command:?}");
         let answer = self.cluster.propose(Proposal { proposed_at: self.now, ..asked(command) });
         answer.result.unwrap_or_else(|rejection| panic!("{shown}: {rejection}"))
     }
 
-    fn change(&mut self, change: DataChange) -> Reply {
+    pub(super) fn change(&mut self, change: DataChange) -> Reply {
         self.ask(Command::ChangeData(slot(self.data), change))
     }
 
-    fn deploy(&mut self, tag: u32) {
+    pub(super) fn deploy(&mut self, tag: u32) {
         let member = |name: &str, spec: &str, keys: &str| {
             format!(
                 "{{name: shop-{name}, group: shop, executor: docker, needs: shop.stack, \
@@ -92,9 +101,11 @@ impl Shop {
             )
         };
         let text = [
-            "{name: shop.stack, group: shop, stack: {services: [shop-db, shop-migrate, shop-web]}, \
-             state: {backup: /b, copies: 1, max_loss: 1h}}"
-                .to_owned(),
+            format!(
+                "{{name: shop.stack, group: shop, stack: {{services: [shop-db, shop-migrate, shop-web]}}, \
+                 state: {{backup: /b, copies: 1, max_loss: 1h}}{}}}",
+                self.owner_keys
+            ),
             member("db", "image: 'db:1', volumes: ['rows:/rows']", "restart: always"),
             member(
                 "migrate",
@@ -112,17 +123,17 @@ impl Shop {
         self.ask(Command::DeployRelease { specs, order: Box::new(ReleaseOrder::new(project())) });
     }
 
-    fn release(&mut self, tag: u32) {
+    pub(super) fn release(&mut self, tag: u32) {
         self.deploy(tag);
         self.finish_release();
     }
 
-    fn advance(&mut self, step: ReleaseStep) {
+    pub(super) fn advance(&mut self, step: ReleaseStep) {
         let number = self.cluster.state.candidates.get(&project()).unwrap().number;
         self.ask(Command::AdvanceRelease { project: project(), number, step });
     }
 
-    fn finish_release(&mut self) {
+    pub(super) fn finish_release(&mut self) {
         while let Some(candidate) = self.cluster.state.candidates.get(&project()).cloned() {
             let begun = candidate.changes.iter().filter(|(_, change)| change.turn == ReleaseTurn::Begun);
             let begun = Vec::from_iter(begun.map(|(name, _)| name.clone()));
@@ -142,7 +153,7 @@ impl Shop {
         self.cluster.state.is_slot_wanted(&slot(STEP))
     }
 
-    fn run_step(&mut self) {
+    pub(super) fn run_step(&mut self) {
         let token = self.cluster.grant(STEP, "n1");
         self.end_step(token);
     }
@@ -162,17 +173,17 @@ impl Shop {
         self.cluster.acknowledge(STEP, token);
     }
 
-    fn generation(&self) -> Token {
+    pub(super) fn generation(&self) -> Token {
         self.cluster.state.data_home(&slot(self.data)).unwrap().generation
     }
 
-    fn report(&mut self, generation: Token, news: BackupNews) {
+    pub(super) fn report(&mut self, generation: Token, news: BackupNews) {
         let data = slot(self.data);
         let repository = self.cluster.state.backup_policy(&data).unwrap().repository_of(&data);
         self.change(DataChange::RecordBackups { generation, repository, news });
     }
 
-    fn back_up(&mut self) {
+    pub(super) fn back_up(&mut self) {
         let id = BackupId(self.backups.len() as u32 + 1);
         let generation = self.generation();
         let at = WallMs(self.now.0 + 1);
@@ -183,7 +194,7 @@ impl Shop {
         self.report(generation, BackupNews::Listed(self.backups.clone()));
     }
 
-    fn start_on(&mut self, on: &str, base: Option<Token>, backup: Option<DataBackup>) {
+    pub(super) fn start_on(&mut self, on: &str, base: Option<Token>, backup: Option<DataBackup>) {
         for claim in self.cluster.claims(self.data) {
             self.cluster.stop(self.data, claim.token);
             self.cluster.acknowledge(self.data, claim.token);
@@ -196,7 +207,7 @@ impl Shop {
     }
 
     /// Also checks that the forecast comes true, and that no step is repeated.
-    fn restore(&mut self, id: u32, volumes: &[&str]) -> Verdict {
+    pub(super) fn restore(&mut self, id: u32, volumes: &[&str]) -> Verdict {
         let wanted = WantedBackup::Id(BackupId(id));
         let volumes = BTreeSet::from_iter(volumes.iter().map(|name| (*name).to_owned()));
         let data = slot(self.data);
@@ -221,13 +232,13 @@ impl Shop {
         self.judge()
     }
 
-    fn judge(&self) -> Verdict {
+    pub(super) fn judge(&self) -> Verdict {
         assert!(!self.is_step_due(), "the step is repeated unasked");
         let mismatch = self.cluster.state.list_step_mismatches().pop()?;
         Some((mismatch.lacking.len(), mismatch.ahead.len(), mismatch.fitting_release))
     }
 
-    fn roll_back(&mut self, to: u64) {
+    pub(super) fn roll_back(&mut self, to: u64) {
         self.ask(Command::RollBack { service: service("shop"), to: Some(Version(to)) });
         self.finish_release();
     }

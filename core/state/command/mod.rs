@@ -46,7 +46,7 @@ use quorate_model::patience::IsolationDefault;
 use quorate_model::settings::{ClusterSettings, SettingChange};
 use quorate_model::spec::{MaxLoss, OnFailure, ServiceSpec};
 use quorate_model::units::{Millis, WallMs};
-pub use releases::{ReleaseOrder, ReleaseStep};
+pub use releases::{DataRollbackOrder, ReleaseOrder, ReleaseStep};
 pub use runs::RunVerdict;
 use serde::{Deserialize, Serialize};
 pub use shell_line::shell_line;
@@ -417,6 +417,8 @@ pub enum Command {
     ReportDatabaseDuty(Box<DatabaseDuty>, DutyOutcome),
     /// Has the database erased of a project that was deleted at this time.
     ExpireDatabase(GroupName, WallMs),
+    /// Chooses other data for a stack, and starts another release on them.
+    RollBackWithData(Box<DataRollbackOrder>),
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

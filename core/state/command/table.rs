@@ -203,6 +203,13 @@ impl Command {
                 let influence = Influence::Rollback(service, *to, RollbackValues::Earlier);
                 asked(Level::V0_14, influence, format!("rollback {service}{version} --with-values"))
             }
+            Self::RollBackWithData(order) => {
+                // This also checks the owner of the stack, as any choice of its data does.
+                let values = if order.with_values { RollbackValues::Earlier } else { RollbackValues::Today };
+                let influence =
+                    Influence::Rollback(&order.slot.service, Some(Version(order.release)), values);
+                asked(Level::V0_14, influence, order.to_command_line())
+            }
             Self::SteerRollout { service, action } => {
                 let is_undo = *action == RolloutAction::Undo;
                 let influence = if is_undo { Influence::UndoneRollout(service) } else { Service(service) };

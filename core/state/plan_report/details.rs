@@ -3,7 +3,7 @@
 use quorate_formats::verdicts::write_referral;
 use quorate_model::data_backup::WantedBackup;
 use quorate_model::disk::DiskTrouble;
-use quorate_model::ids::{NodeId, ServiceName, SlotId, Version};
+use quorate_model::ids::{GroupName, NodeId, ServiceName, SlotId, Version};
 use quorate_model::job::RunKey;
 use quorate_model::units::Millis;
 
@@ -45,6 +45,8 @@ worded! {
         GroupOrder(ahead: ServiceName) => "{ahead} of its group comes first";
         ReleaseOrder(ahead: ServiceName, release: u64) => "{ahead} comes first in release {release}";
         ReleaseTurn(release: u64) => "it waits for its turn in release {release}";
+        ReleaseBackup(project: GroupName, release: u64) =>
+            "release {release} waits for a backup of {project}; see `quorate backups {project}`";
         DataInspection(release: u64) => "release {release} has failed, and goes back if its data are unchanged";
         StayingHealthy(slot: SlotId, span: Millis) => "{slot} has to stay healthy for {span}";
         BecomingHealthy(slot: SlotId, version: Version) => "{slot} has to become healthy in version {version} first";

@@ -22,6 +22,7 @@ pub(crate) mod plain_texts;
 pub(crate) mod primaries;
 pub(crate) mod project_databases;
 pub(crate) mod recovery;
+pub(crate) mod release_backups;
 pub(crate) mod release_trials;
 pub(crate) mod releases;
 pub(crate) mod rollouts;

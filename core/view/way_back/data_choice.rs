@@ -10,6 +10,7 @@ use quorate_model::units::WallMs;
 use quorate_state::command::{Command, DataChange};
 use quorate_state::{FoundBackup, State, StepMismatch, StepSource, slot_range};
 
+use super::data_rollback::judge_release_of_data;
 use super::{DataDoubt, LeftBehindData, PlannedData, PlannedRun, PlannedSource, WayBackKind, WayBackPlan};
 use crate::model::data::{DataCopyKind, DataCopyView, DataView};
 
@@ -66,17 +67,19 @@ pub fn plan_data_choice(
         | DataChange::RestoreErasing { .. } => plan_restore(after, &before.find_backup_slot(slot), found)?,
         _ => return None,
     };
-    let step_mismatches = forecast_steps((before, after), (slot, change), &replacement.data, found);
-    Some(WayBackPlan { step_mismatches, ..build_plan(before, replacement) })
+    let data = &replacement.data;
+    let source = name_source(change, data, found);
+    let step_mismatches = forecast_steps((before, after), slot, &source, data);
+    // A release is not taken back for a part of its data, or for the last minutes that a standby copy lacks.
+    let is_whole = replacement.only.is_empty() && data.source != PlannedSource::StandbyCopy;
+    let written_at = data.latest.or(data.earliest);
+    let release_of_data =
+        is_whole.then(|| judge_release_of_data(before, slot, &source, written_at)).flatten();
+    Some(WayBackPlan { step_mismatches, release_of_data, ..build_plan(before, replacement) })
 }
 
-fn forecast_steps(
-    (before, after): (&State, &State),
-    (slot, change): (&SlotId, &DataChange),
-    data: &PlannedData,
-    found: Option<&FoundBackup>,
-) -> Vec<StepMismatch> {
-    let source = match (change, found) {
+fn name_source(change: &DataChange, data: &PlannedData, found: Option<&FoundBackup>) -> StepSource {
+    match (change, found) {
         (DataChange::StartEmpty, _) => StepSource::Empty,
         (DataChange::UseCopy { node, generation }, _) => {
             let taken_at = data.earliest.filter(|_| data.source == PlannedSource::StandbyCopy);
@@ -84,13 +87,21 @@ fn forecast_steps(
         }
         (_, Some(found)) => found.to_step_source(),
         (_, None) => StepSource::Backup(data.backup.map_or(WantedBackup::Latest, WantedBackup::Id)),
-    };
+    }
+}
+
+fn forecast_steps(
+    (before, after): (&State, &State),
+    slot: &SlotId,
+    source: &StepSource,
+    data: &PlannedData,
+) -> Vec<StepMismatch> {
     let scope = after.find_restore_scope(slot).cloned().unwrap_or_default();
     // Only the node knows which backup is the newest up to a time.
-    if after.follows_other_members(slot, &source) || (scope.until.is_some() && data.doubt.is_some()) {
+    if after.follows_other_members(slot, source) || (scope.until.is_some() && data.doubt.is_some()) {
         return Vec::new();
     }
-    before.forecast_step_mismatches(slot, &source, &scope.volumes)
+    before.forecast_step_mismatches(slot, source, &scope.volumes)
 }
 
 fn date_copy(slot: &SlotId, row: &DataView, copy: &DataCopyView, now: WallMs) -> PlannedData {

@@ -4,6 +4,7 @@
 //! the cockpit all print it through `wording`. Scripts rely on the field names.
 
 mod data_choice;
+mod data_rollback;
 mod recovery;
 mod rollback;
 mod wording;
@@ -18,6 +19,7 @@ use serde::{Serialize, Serializer};
 pub use wording::WayBackLine;
 
 pub use self::data_choice::plan_data_choice;
+pub use self::data_rollback::{OfferedBackup, PlannedLoss, ReleaseOfData, plan_data_rollback};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct WayBackPlan {
@@ -28,12 +30,21 @@ pub struct WayBackPlan {
     pub left_behind: Vec<LeftBehindData>,
     /// The data that will not have the steps of the release that runs on them.
     pub step_mismatches: Vec<StepMismatch>,
+    /// Of a rollback with data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loss: Option<PlannedLoss>,
+    /// Of a rollback that leaves a later step on the data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offered_backup: Option<OfferedBackup>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release_of_data: Option<ReleaseOfData>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WayBackKind {
     Rollback,
+    RollbackWithData,
     Restore,
     UseCopy,
     Empty,
@@ -129,7 +140,16 @@ fn write_time<S: Serializer>(time: &Option<WallMs>, serializer: S) -> Result<S::
 
 impl WayBackPlan {
     fn new(kind: WayBackKind, runs: Vec<PlannedRun>) -> Self {
-        Self { kind, runs, data: Vec::new(), left_behind: Vec::new(), step_mismatches: Vec::new() }
+        Self {
+            kind,
+            runs,
+            data: Vec::new(),
+            left_behind: Vec::new(),
+            step_mismatches: Vec::new(),
+            loss: None,
+            offered_backup: None,
+            release_of_data: None,
+        }
     }
 }
 

@@ -2,9 +2,12 @@
 
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::job::format_utc;
-use quorate_model::units::WallMs;
+use quorate_model::units::{Millis, WallMs};
 
-use super::{DataDoubt, LeftBehindData, PlannedData, PlannedRun, PlannedSource, WayBackKind, WayBackPlan};
+use super::{
+    DataDoubt, LeftBehindData, OfferedBackup, PlannedData, PlannedLoss, PlannedRun, PlannedSource,
+    ReleaseOfData, WayBackKind, WayBackPlan,
+};
 
 /// A list names this many items, and only counts the rest. The JSON has all of them.
 const MAX_LISTED: usize = 20;
@@ -62,6 +65,12 @@ impl WayBackPlan {
             lines.push(inform(format!("the newest data stay in use for {}", join_some(&newest))));
         }
         lines.extend(self.left_behind.iter().map(|left| warn(left.describe())));
+        if let Some(loss) = &self.loss {
+            lines.extend(self.describe_loss(loss).map(warn));
+            lines.extend(loss.undo.as_ref().map(|undo| inform(format!("to undo this afterwards: {undo}"))));
+        }
+        lines.extend(self.offered_backup.as_ref().map(|offer| inform(offer.describe())));
+        lines.extend(self.release_of_data.map(ReleaseOfData::describe));
         for mismatch in &self.step_mismatches {
             lines.push(warn(mismatch.describe(&format!("afterwards, {}", mismatch.name_data()))));
             lines.extend(mismatch.describe_ways().into_iter().map(inform));
@@ -69,8 +78,20 @@ impl WayBackPlan {
         lines
     }
 
+    fn describe_loss(&self, loss: &PlannedLoss) -> Option<String> {
+        let span = Millis(loss.span_ms?.0.div_ceil(1_000) * 1_000).format_rounded();
+        self.data.iter().find_map(|data| data.backup)?;
+        let origin = match loss.backup_before_release {
+            Some(number) => format!("release {number} took that backup before it changed anything"),
+            None => "no release took that backup, so it may be much older than the change that you undo"
+                .to_owned(),
+        };
+        Some(format!("this loses the writes of the last {span}, and all until the project stops; {origin}"))
+    }
+
     fn describe_runs(&self) -> Option<String> {
-        let steps = if self.kind == WayBackKind::Rollback { ", and no step is repeated" } else { "" };
+        let is_rollback = matches!(self.kind, WayBackKind::Rollback | WayBackKind::RollbackWithData);
+        let steps = if is_rollback { ", and no step is repeated" } else { "" };
         match &self.runs[..] {
             [] => None,
             [PlannedRun { name, release: Some(number), .. }] => {
@@ -131,6 +152,35 @@ impl PlannedData {
             (None, None) => ", whose age is not known".to_owned(),
         };
         format!("{owner} will start on {source}{part}{moment}")
+    }
+}
+
+impl OfferedBackup {
+    fn describe(&self) -> String {
+        let Self { backup, command, .. } = self;
+        let time = self.earliest.map(|at| format!(" of {}", format_start(at))).unwrap_or_default();
+        format!(
+            "the data keep what later steps have done; to return to the backup {backup}{time} too: {command}"
+        )
+    }
+}
+
+impl ReleaseOfData {
+    fn describe(self) -> WayBackLine {
+        let text = match self {
+            Self::Deployable(number) => {
+                format!("these data are of release {number}; to bring that release along, add --with-release")
+            }
+            Self::ImagesLost(number) => format!(
+                "these data are of release {number}, whose built images were probably lost with the old hosts; to run \
+                 that code, deploy its commit again"
+            ),
+            Self::Forgotten => {
+                "the release of these data can no longer be deployed; to run that code, deploy its file again"
+                    .to_owned()
+            }
+        };
+        WayBackLine { text, warns: !matches!(self, Self::Deployable(_)) }
     }
 }
 

@@ -131,6 +131,12 @@ fn word_failure(
         (ReleaseFate::Reverted, Some(slot)) => format!("`quorate logs {slot}` shows the whole output"),
         _ => format!("`quorate versions {name}` shows the releases"),
     };
+    let with_data = list.backup_before_failure.as_ref().filter(|_| next.is_none()).map(|backup| {
+        format!(
+            ". To undo its steps too, with the backup {backup}: quorate rollback {name} --with-data --wait"
+        )
+    });
+    let remedy = remedy + &with_data.unwrap_or_default();
     (format!("release {} of {project} {cause}. {outcome}. {}", release.number, word_site(members)), remedy)
 }
 

@@ -45,6 +45,7 @@ struct ReleaseFollower<'a> {
     healthy_since: Option<Instant>,
     unplaced_since: Option<Instant>,
     has_advised: bool,
+    has_named_backup: bool,
 }
 
 struct TriedInstance {
@@ -69,6 +70,7 @@ pub(crate) async fn wait_for_release(
         healthy_since: None,
         unplaced_since: None,
         has_advised: false,
+        has_named_backup: false,
     };
     loop {
         let pending = match follower.poll(client, args, until).await {
@@ -115,6 +117,10 @@ impl ReleaseFollower<'_> {
                 format!("see `quorate versions {}`", list.name),
             ));
         };
+        if let Some(backup) = release.backup.as_ref().filter(|_| !self.has_named_backup) {
+            self.has_named_backup = true;
+            self.line.print_lasting(&format!("release {number} has taken the backup {backup}"));
+        }
         self.steps.print_news(client, &mut self.line, &list, release).await;
         let is_done = release.fate() == ReleaseFate::Done;
         let done = format!("release {number} of {project} is done");
@@ -179,6 +185,9 @@ impl ReleaseFollower<'_> {
             self.line.show(&text, &text);
         } else if let Some(step) = candidate.and_then(|it| it.running_step.as_ref()) {
             let text = format!("the step {} is running", shorten_member(&list.project, step));
+            self.line.show(&text, &text);
+        } else if candidate.is_some_and(|it| it.awaits_backup) {
+            let text = format!("backing {} up before anything changes", list.project);
             self.line.show(&text, &text);
         } else if candidate.is_some_and(|it| !it.is_prepared) {
             self.line.show("preparing the release", pending);

@@ -8,3 +8,4 @@ mod interrupt;
 mod step_output;
 pub(crate) mod turns;
 pub(crate) mod versions;
+pub(crate) mod with_data;

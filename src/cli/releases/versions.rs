@@ -82,6 +82,7 @@ fn release_json(release: &ProjectRelease, instances: usize) -> Value {
         "by": release.by,
         "commit": release.commit,
         "restores": release.restores,
+        "backup": release.backup,
         "failure": release.failure,
         "changes": Vec::from_iter(release.changes.iter().map(change_json)),
         "later_changes": Vec::from_iter(release.later_changes.iter().map(change_json)),

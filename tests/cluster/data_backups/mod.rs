@@ -8,6 +8,7 @@ mod long;
 mod own_folders;
 mod owned_database;
 pub mod rebuild;
+mod releases;
 mod restores;
 mod s3_faults;
 mod stacks;

@@ -1,7 +1,7 @@
 //! The state of a list to pick from, and the lists of columns, versions, data, instances and nodes.
 
 use quorate_model::data_backup::BackupId;
-use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::ids::{GroupName, NodeId, ServiceName, SlotId};
 use quorate_model::units::WallMs;
 use quorate_paint::clock::LocalClock;
 use quorate_paint::format;
@@ -37,6 +37,8 @@ pub(crate) enum PickedAction {
     /// Lists the nodes and services of an alert.
     ListAlerts(Vec<RowSubject>),
     RollBack(ServiceName, VersionView),
+    /// Opens the dialog that takes a project back to this release, and to this backup if there is one.
+    RollBackProject(GroupName, u64, Option<String>),
     AskAboutData(DataDecision),
     /// Opens the dialog that restores the data of this instance.
     Restore(String, DataBackupView),

@@ -31,6 +31,7 @@ use crate::navigation::go_to_screen;
 use crate::popup_state::Popup;
 use crate::popup_state::picker::{PickedAction, Picker};
 use crate::popups::choices::{titled_lines, word_table};
+use crate::releases::actions::ask_release_rollback;
 use crate::rows::level_role;
 use crate::subjects::subject_picker;
 use crate::table_model::TableId;
@@ -95,6 +96,9 @@ fn run_picked(app: &mut App, next: PickedAction) -> Vec<CockpitRequest> {
         PickedAction::Sort(table, column) => {
             app.table_mut(table).sort_by_column(column);
             app.refresh_tables();
+        }
+        PickedAction::RollBackProject(project, to, backup) => {
+            ask_release_rollback(app, &project, to, backup.as_deref(), Chord::ENTER);
         }
         PickedAction::RollBack(name, version) => {
             if let Some(service) = app.find_service(&name).cloned() {

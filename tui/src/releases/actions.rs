@@ -18,6 +18,7 @@ use crate::location::{Pane, ScreenId};
 use crate::msg::CockpitRequest;
 use crate::navigation::{go_to_screen, move_focus};
 use crate::popup_state::dialog::{ConfirmedAction, Dialog};
+use crate::popup_state::picker::{PickedAction, Picker, PickerChoice};
 use crate::rows::RowSubject;
 
 impl App {
@@ -160,6 +161,37 @@ fn ask_way_back(app: &mut App, project: &GroupName, by: Chord) -> Result<(), Str
         return Ok(());
     }
     let to = app.queries.releases.find_way_back()?;
+    let target = list.items.iter().find(|release| release.number == to);
+    let Some(backup) = target.and_then(|release| release.fitting_backup.clone()) else {
+        ask_release_rollback(app, project, to, None, by);
+        return Ok(());
+    };
+    let choose = |name: &str, level, text: String, backup| PickerChoice {
+        name: name.to_owned(),
+        level,
+        text,
+        action: PickedAction::RollBackProject(project.clone(), to, backup),
+    };
+    let loss = format!("also restores the backup {backup}, and loses the writes since");
+    let choices = vec![
+        choose("code", Severity::Notice, "keeps the newest data".to_owned(), None),
+        choose("code and data", Severity::Critical, loss, Some(backup)),
+    ];
+    app.open_picker(
+        Picker { title: format!("ROLL BACK {project} to release {to}"), choices, selected: 0 },
+        "",
+    );
+    Ok(())
+}
+
+pub(crate) fn ask_release_rollback(
+    app: &mut App,
+    project: &GroupName,
+    to: u64,
+    backup: Option<&str>,
+    by: Chord,
+) {
+    let Some(list) = app.shown_releases().and_then(|it| it.list.as_ref()) else { return };
     let (what, undo) = match list.find_unfinished() {
         Some(release) => (
             format!("give release {} up, and take {project} back to release {to}", release.number),
@@ -170,13 +202,20 @@ fn ask_way_back(app: &mut App, project: &GroupName, by: Chord) -> Result<(), Str
             "{rollback} on the release that is current now",
         ),
     };
-    let words = vec!["rollback".to_owned(), list.name.clone(), "--to".to_owned(), to.to_string()];
+    let mut words = vec!["rollback".to_owned(), list.name.clone(), "--to".to_owned(), to.to_string()];
+    let (what, undo, data, confirmation) = if let Some(backup) = backup {
+        words.extend(["--with-data".to_owned(), "--confirm".to_owned(), project.to_string()]);
+        let data = format!("Every write since the backup {backup} is lost.");
+        let what = format!("{what}, on the backup {backup}");
+        (what, "the command that the plan names", (data, TextRole::Critical), Confirmation::TypeName)
+    } else {
+        let data = format!("Release {to} has to work with the data that the plan names.");
+        (what, undo, (data, TextRole::Notice), Confirmation::PressY)
+    };
     let shell_line = format!("quorate {}", words.join(" "));
     let action = ConfirmedAction::Program { what, shell_line, words, has_plan: true };
-    let data = format!("Release {to} has to work with the data that the plan names.");
-    let mut dialog = Dialog::new(format!("ROLL BACK {project}"), Confirmation::PressY, by, vec![action])
-        .with_section("DATA", vec![(data, TextRole::Notice)]);
+    let mut dialog = Dialog::new(format!("ROLL BACK {project}"), confirmation, by, vec![action])
+        .with_section("DATA", vec![data]);
     dialog.name_to_type = project.to_string();
     ask_confirmation(app, dialog, &[project.to_string()], undo);
-    Ok(())
 }

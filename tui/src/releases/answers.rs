@@ -27,6 +27,8 @@ pub struct ReleaseList {
     pub current: Option<u64>,
     /// True once the nodes have the images of the unfinished release.
     pub is_prepared: bool,
+    /// True while it waits for the backup that it takes first.
+    pub awaits_backup: bool,
     /// The service whose new version may have changed data, which keeps a failed release from going back by itself.
     pub irreversible: Option<String>,
 }
@@ -43,6 +45,8 @@ pub struct ListedRelease {
     pub commit: Option<String>,
     /// The earlier release that this one deploys again.
     pub restores: Option<u64>,
+    /// The backup that a rollback with data to this release would restore.
+    pub fitting_backup: Option<String>,
     pub failure: Option<String>,
     pub failed_service: Option<ServiceName>,
     /// Its changes on one line, the longest form first.

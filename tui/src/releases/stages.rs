@@ -44,12 +44,16 @@ pub(crate) fn order_members(members: &mut Vec<ReleasedService>, view: &ClusterVi
 pub(crate) fn list_stages(list: &ReleaseList, release: &ListedRelease, view: &ClusterView) -> Vec<StageRow> {
     let mut rows = Vec::new();
     if release.is_unfinished() {
-        let (standing, word) = match (list.is_prepared, &release.failure) {
+        let (standing, word) = match (list.is_prepared || list.awaits_backup, &release.failure) {
             (true, _) => (StageStanding::Done, "ready"),
             (false, None) => (StageStanding::Active, "preparing"),
             (false, Some(_)) => (StageStanding::Idle, "not ready"),
         };
         rows.push(StageRow { name: "images".to_owned(), standing, word, progress: None });
+        if list.awaits_backup {
+            let standing = StageStanding::Active;
+            rows.push(StageRow { name: "backup".to_owned(), standing, word: "running", progress: None });
+        }
     }
     if release.is_unfinished() || release.fate == Some(ReleaseFate::TakenBack) {
         rows.extend(release.members.iter().map(|member| describe_member(release, member, view)));

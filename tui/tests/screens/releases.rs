@@ -105,3 +105,19 @@ fn going_back_runs_the_rollback_of_the_command_line() {
     }
     assert_has_row(&open(Done, &["j", "j", "j", "R"]).screen(), &["release 39 was never complete"]);
 }
+
+#[test]
+fn a_release_with_a_backup_offers_its_data_too_and_asks_for_the_name() {
+    let with_data = ["rollback", "shop", "--to", "38", "--with-data", "--confirm", "shop"];
+    for (pressed, expected) in
+        [(&["1", "y"][..], &with_data[..4]), (&["2", "type:shop", "enter"], &with_data)]
+    {
+        let mut cockpit = open(Done, &["j", "j", "j", "j", "R"]);
+        assert_has_row(&cockpit.screen(), &["code and data", "1f0c22ab"]);
+        let request = cockpit.all(pressed).outs.pop();
+        let Some(CockpitRequest::Run { program: Program::Quorate(words), .. }) = request else {
+            panic!("nothing was run:\n{}", cockpit.screen());
+        };
+        assert_eq!(words, expected);
+    }
+}
