@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Token;
 use crate::moment::DataMoment;
+use crate::project_database::backup::BackupDatabase;
 use crate::units::{Millis, WallMs};
 
 pub const PASSWORD: &str = "RESTIC_PASSWORD";
@@ -160,6 +161,8 @@ pub enum BackupNews {
     Restoring(DataBackup),
     /// The moments of the backups in the repository. They are reported before a list that has new ones.
     Moments(BTreeMap<BackupId, DataMoment>),
+    /// The backups that have the project's database. They too are reported before the list.
+    Databases(BTreeMap<BackupId, BackupDatabase>),
 }
 
 #[cfg(test)]

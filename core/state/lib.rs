@@ -32,6 +32,7 @@ mod database_duties;
 mod database_forecast;
 mod database_only_stacks;
 mod database_versions;
+mod database_dumps;
 mod delegated;
 mod deploy_turns;
 mod fault_tolerance;
@@ -321,6 +322,8 @@ pub struct State {
     pub restores: RecordTable<SlotId, SlotRestore>,
     /// The moment that each backup of a slot shows, as far as its node has reported that.
     pub backup_moments: RecordTable<SlotId, BackupMoments>,
+    /// The backups of each stack that have the project's database.
+    pub backup_databases: RecordTable<SlotId, database_dumps::BackupDatabases>,
     /// The time of an operator's request for a backup, until that backup is made.
     pub backup_requests: RecordTable<SlotId, quorate_model::units::WallMs>,
     /// Which steps have run on the data of each slot, and on their copies and backups.

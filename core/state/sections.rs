@@ -116,6 +116,7 @@ sections! {
     61 backup_requests Written::IfUsed,
     63 data_backups Written::IfUsed,
     123 backup_moments Written::IfUsed,
+    139 backup_databases Written::IfUsed,
     64 incident_ledger Written::IfUsed,
     75 cluster_backup Written::IfUsed,
     76 rebuild Written::IfUsed,

@@ -21,11 +21,14 @@ use quorate_model::data_backup::{BackupId, CaptureMethod, DataBackup, WantedBack
 use quorate_model::ids::{Epoch, SlotId, Token};
 use quorate_model::job::format_utc;
 use quorate_model::moment::{DataMoment, select_until};
+use quorate_model::project_database::backup::BackupDatabase;
 use quorate_model::retention::{GoodBackup, Retention};
 use quorate_model::spec::MAX_KEPT_BACKUPS;
 use quorate_model::units::WallMs;
 use quorate_state::State;
 use serde::Deserialize;
+
+use crate::project_database::stored_dumps::{DatabaseDump, StoredDump};
 
 /// How many backups State lists beyond those that a service may keep, of this cluster and of others.
 const MORE_LISTED: usize = 100;
@@ -143,10 +146,22 @@ pub(crate) struct CatalogEntry {
     pub(crate) steps: Option<quorate_state::StepHistory>,
     /// Release 0.11 recorded none.
     origin: Option<DataOrigin>,
+    /// The project's database, if the backup has one.
+    pub(crate) dump: Option<DatabaseDump>,
 }
 
 impl CatalogEntry {
-    fn read(json: SnapshotJson, us: &BackupMaker) -> Option<Self> {
+    /// True if the backup had a database, and the repository has lost it.
+    pub(crate) fn lacks_dump(&self) -> bool {
+        self.dump.as_ref().is_some_and(|dump| dump.snapshot.is_none())
+    }
+
+    /// The size of its files and its dump.
+    fn count_bytes(&self) -> u64 {
+        self.backup.bytes.saturating_add(self.dump.as_ref().map_or(0, |dump| dump.bytes))
+    }
+
+    fn read(json: SnapshotJson, us: &BackupMaker, dumps: &[StoredDump]) -> Option<Self> {
         let is_edited = json.original.is_some() && json.find_undated_twin().is_none();
         let tags = json.tags?;
         let tag = |name: &str| tags.iter().find_map(|tag| tag.strip_prefix(name)?.strip_prefix('='));
@@ -176,6 +191,7 @@ impl CatalogEntry {
             end: tag(END_TAG).or(tag(LATE_END_TAG)).and_then(|time| time.parse().ok()).map(WallMs),
             stored_at: json.summary.and_then(|summary| parse_time(&summary.backup_end)),
             steps: tag("steps").and_then(crate::step_tags::parse_history),
+            dump: DatabaseDump::read(&tags, dumps),
             origin: tag("continues").and_then(|time| {
                 Some(DataOrigin {
                     continues: WallMs(time.parse().ok()?),
@@ -194,6 +210,8 @@ pub(crate) struct BackupCatalog {
     others: Vec<CatalogEntry>,
     /// The ids of this cluster's snapshots that are no backups: drafts, and what an interrupted `restic tag` has left.
     pub(crate) drafts: Vec<String>,
+    /// The dumps of all clusters.
+    dumps: Vec<StoredDump>,
     /// How many snapshots lack our tags.
     untagged: usize,
     /// The snapshots that the storage has, and that restic could not read.
@@ -209,6 +227,7 @@ impl BackupCatalog {
             own: Vec::new(),
             others: Vec::new(),
             drafts: Vec::new(),
+            dumps: Vec::new(),
             untagged: 0,
             unread: BTreeSet::new(),
             complaint: String::new(),
@@ -219,10 +238,13 @@ impl BackupCatalog {
     pub(crate) fn parse(json: &str, mut stored: BTreeSet<String>, us: BackupMaker) -> anyhow::Result<Self> {
         let snapshots: Option<Vec<SnapshotJson>> =
             serde_json::from_str(json).context("restic's list of snapshots cannot be read")?;
-        let snapshots = snapshots.unwrap_or_default();
+        let mut snapshots = snapshots.unwrap_or_default();
         for snapshot in &snapshots {
             stored.remove(&snapshot.id);
         }
+        let read_dump = |json: &SnapshotJson| StoredDump::read(&json.id, json.tags.as_ref()?);
+        let dumps = Vec::from_iter(snapshots.iter().filter_map(read_dump));
+        snapshots.retain(|json| read_dump(json).is_none());
         let (drafts, snapshots): (Vec<_>, Vec<_>) =
             snapshots.into_iter().partition(|json| json.find_drafter().is_some());
         let drafts = drafts.into_iter().filter(|json| json.find_drafter() == Some(us.cluster.as_str()));
@@ -230,7 +252,7 @@ impl BackupCatalog {
         let replaced =
             BTreeSet::from_iter(snapshots.iter().filter_map(SnapshotJson::find_undated_twin).cloned());
         let count = snapshots.len();
-        let entries = snapshots.into_iter().filter_map(|json| CatalogEntry::read(json, &us));
+        let entries = snapshots.into_iter().filter_map(|json| CatalogEntry::read(json, &us, &dumps));
         let (twins, entries): (Vec<_>, Vec<_>) = entries.partition(|it| replaced.contains(&it.snapshot));
         let untagged = count - twins.len() - entries.len();
         drafts.extend(twins.into_iter().filter(|it| it.maker == us).map(|it| it.snapshot));
@@ -238,7 +260,7 @@ impl BackupCatalog {
             entries.into_iter().partition(|it| it.backup.other_cluster.is_none());
         own.sort_by_key(|it| Reverse((it.maker.era, it.backup.generation, it.number)));
         others.sort_by_key(|it| Reverse((it.number, it.backup.at)));
-        Ok(Self { us, drafts, untagged, own, others, unread: stored, complaint: String::new() })
+        Ok(Self { us, drafts, dumps, untagged, own, others, unread: stored, complaint: String::new() })
     }
 
     /// Fails unless every snapshot was read. Any of the others may be the newest.
@@ -281,6 +303,33 @@ impl BackupCatalog {
         entries.iter().map(|entry| entry.backup.id).zip(date_entries(&entries, method)).collect()
     }
 
+    /// The databases of the backups in that list.
+    pub(crate) fn list_databases(&self) -> BTreeMap<BackupId, BackupDatabase> {
+        self.list_for_state().filter_map(|entry| Some((entry.backup.id, entry.dump.as_ref()?.database))).collect()
+    }
+
+    /// The size of the backups in that list, with their dumps.
+    pub(crate) fn count_bytes(&self) -> u64 {
+        self.list_for_state().map(CatalogEntry::count_bytes).fold(0, u64::saturating_add)
+    }
+
+    /// The same for this cluster's newest backup.
+    pub(crate) fn count_newest_bytes(&self) -> u64 {
+        self.own.first().map_or(0, CatalogEntry::count_bytes)
+    }
+
+    /// This cluster's dumps that no backup needs once these snapshots are `removed`.
+    pub(crate) fn list_unused_dumps(&self, removed: &[String]) -> Vec<String> {
+        let kept = self.own.iter().chain(&self.others).filter(|entry| !removed.contains(&entry.snapshot));
+        let used = BTreeSet::from_iter(kept.filter_map(|entry| Some(&entry.dump.as_ref()?.name)));
+        let unused = self.dumps.iter().filter(|dump| dump.cluster == self.us.cluster && !used.contains(&dump.name));
+        unused.map(|dump| dump.snapshot.clone()).collect()
+    }
+
+    pub(crate) fn own_cluster(&self) -> &str {
+        &self.us.cluster
+    }
+
     /// Asks `find` when each snapshot was stored that does not say so itself.
     pub(crate) fn add_stored_times(&mut self, find: impl Fn(&str) -> Option<WallMs>) {
         for entry in self.own.iter_mut().chain(&mut self.others).filter(|entry| entry.end.is_none()) {
@@ -310,7 +359,8 @@ impl BackupCatalog {
     }
 
     pub(crate) fn list_snapshot_ids(&self) -> BTreeSet<String> {
-        self.own.iter().chain(&self.others).map(|entry| entry.snapshot.clone()).collect()
+        let backups = self.own.iter().chain(&self.others).map(|entry| &entry.snapshot);
+        backups.chain(self.dumps.iter().map(|dump| &dump.snapshot)).cloned().collect()
     }
 
     pub(crate) fn name_draft_tag(&self) -> String {
@@ -349,7 +399,7 @@ impl BackupCatalog {
         let prunable = self.own.iter().filter(|entry| entry.maker == self.us);
         let good =
             Vec::from_iter(prunable.skip_while(|entry| entry.is_edited || !checked.contains(&entry.backup)));
-        let measure = |entry: &&CatalogEntry| GoodBackup { at: entry.backup.at, bytes: entry.backup.bytes };
+        let measure = |entry: &&CatalogEntry| GoodBackup { at: entry.backup.at, bytes: entry.count_bytes() };
         let kept = retention.select(&Vec::from_iter(good.iter().map(measure)));
         good.into_iter()
             .enumerate()
@@ -367,6 +417,7 @@ impl BackupCatalog {
     pub(crate) fn remove(&mut self, snapshots: &[String]) {
         self.own.retain(|entry| !snapshots.contains(&entry.snapshot));
         self.others.retain(|entry| !snapshots.contains(&entry.snapshot));
+        self.dumps.retain(|dump| !snapshots.contains(&dump.snapshot));
     }
 
     /// Leaves only the backups that certainly have no write after this time.

@@ -24,14 +24,13 @@ use quorate_host::cluster_time::cluster_now;
 use quorate_model::data_backup::STREAM_START_PATIENCE;
 use quorate_model::database::DatabaseKind;
 use quorate_model::ids::InstanceId;
-use quorate_model::job::format_utc;
 use quorate_model::units::WallMs;
 use quorate_state::State;
 use rustix::io::{FdFlags, fcntl_setfd};
 
 use crate::BackupNode;
 use crate::catalog::{BackupCatalog, FolderSize, name_end_tag, name_late_end_tag};
-use crate::restic::{Restic, SHORT_CALL, require_success, transfer_time};
+use crate::restic::{Restic, SHORT_CALL, format_snapshot_time, require_success, transfer_time};
 use crate::restic_run::{ResticCaller, explain_failure, run_watched};
 
 /// The one file is in no folder, because restic 0.18.0 fails on a `--stdin-filename` that has one.
@@ -127,6 +126,12 @@ fn record_end(restic: &Restic<'_>, tags: &str, end: WallMs) -> anyhow::Result<()
 /// Returns the writing end of the command's input. Only a shutdown ends that input.
 fn open_input(command: &mut Command) -> std::io::Result<UnixStream> {
     let (reader, writer) = UnixStream::pair()?;
+    attach_input(command, reader, &writer)?;
+    Ok(writer)
+}
+
+/// The same for a socket that exists.
+pub(crate) fn attach_input(command: &mut Command, reader: UnixStream, writer: &UnixStream) -> std::io::Result<()> {
     let inherited = writer.try_clone()?;
     command.stdin(OwnedFd::from(reader));
     #[expect(unsafe_code, reason = "no other child may inherit the socket")]
@@ -134,7 +139,7 @@ fn open_input(command: &mut Command) -> std::io::Result<UnixStream> {
     unsafe {
         command.pre_exec(move || Ok(fcntl_setfd(&inherited, FdFlags::empty())?));
     }
-    Ok(writer)
+    Ok(())
 }
 
 /// Ends the input after a whole backup, and returns when its last byte came. If restic has ended first, this reports no
@@ -190,7 +195,7 @@ fn store_stream(
     (tags, at): (&str, WallMs),
     is_wanted: &dyn Fn() -> bool,
 ) -> anyhow::Result<()> {
-    let time = format_utc(WallMs(at.0 / 1_000 * 1_000)).replace('T', " ").replace('Z', "");
+    let time = format_snapshot_time(at);
     command.args(["--host", "quorate", "--tag", tags, "--time", &time]);
     let caller = ResticCaller { is_wanted, report_delay: restic.caller.report_delay };
     restic.mark_upload();

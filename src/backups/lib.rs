@@ -28,6 +28,7 @@ mod own_folders_journal;
 mod own_folders_missing;
 mod own_folders_staging;
 mod own_folders_swap;
+mod project_database;
 mod pruning;
 mod rehearsal;
 mod removal;
@@ -45,7 +46,7 @@ mod verifying;
 mod work_folder;
 
 pub use database_tools::DatabaseTools;
-pub use node::BackupNode;
+pub use node::{BackupNode, FreezeWitness};
 pub use own_folders_swap::swap_own_folders;
 pub use rehearsal::{rehearse_first_start, rehearse_restore};
 pub use restoring::fetch_backup;

@@ -1,4 +1,4 @@
-//! Tells the cluster which moment each backup shows. The list of backups has only their starts.
+//! Tells the cluster which moment each backup shows, and which have a database. The list of backups has only their starts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,9 +36,13 @@ pub(crate) fn record_moments(
 ) -> bool {
     let state = node.state();
     let moments = catalog.list_moments(state.find_capture_method(&id.slot));
+    let databases = catalog.list_databases();
+    let knows_moments = state.backup_moments.get(&id.slot) == Some(&moments);
+    let knows_databases = state.backup_databases.get(&id.slot).map_or(databases.is_empty(), |it| *it == databases);
+    let record = |news| node.record_news(id, &restic.repository, news);
     state.level < FeatureLevel::V0_14
-        || state.backup_moments.get(&id.slot) == Some(&moments)
-        || node.record_news(id, &restic.repository, BackupNews::Moments(moments))
+        || ((knows_moments || record(BackupNews::Moments(moments)))
+            && (knows_databases || record(BackupNews::Databases(databases))))
 }
 
 impl Restic<'_> {

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_copies::bookings::RoomBooking;
 use quorate_copies::protocol::StatePiece;
@@ -18,6 +19,14 @@ use quorate_model::moment::DataMoment;
 use quorate_model::room::DiskAmount;
 use quorate_state::State;
 use quorate_state::command::DataChange;
+
+/// Captures something else at the moment at which the files are frozen. A copy may freeze several times, and shows the last.
+pub trait FreezeWitness {
+    /// Comes before each freeze, and prevents it by failing.
+    fn prepare(&self) -> anyhow::Result<()>;
+    /// Comes during the freeze, and returns within `patience`. The witness remembers whether it has succeeded.
+    fn witness(&self, patience: Duration);
+}
 
 /// The methods may block, so they are called on threads for blocking work.
 pub trait BackupNode: Send + Sync + 'static {
@@ -47,6 +56,7 @@ pub trait BackupNode: Send + Sync + 'static {
         &self,
         id: &InstanceId,
         trees: &[LiveTree<'_>],
+        witness: Option<&dyn FreezeWitness>,
         send: &mut dyn FnMut(usize, StatePiece) -> anyhow::Result<()>,
     ) -> anyhow::Result<DataMoment>;
     /// Sets the reason that `why` gives for an instance that waits for this generation's folder.

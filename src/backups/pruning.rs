@@ -139,6 +139,7 @@ impl Pruning<'_> {
         if is_held {
             surplus.clear();
         }
+        surplus.extend(catalog.list_unused_dumps(&surplus));
         if has_leftovers || !surplus.is_empty() {
             let used = restic.find_draft(&id.slot, catalog).map(|draft| draft.snapshot);
             let is_unused =
@@ -158,7 +159,7 @@ impl Pruning<'_> {
         let restic = self.restic;
         // If the snapshots go and their data stay, the next pruning has to know that there is work left.
         restic.mark_upload();
-        let forgotten = restic.forget(snapshots, catalog.newest_own().map_or(0, |newest| newest.bytes));
+        let forgotten = restic.forget(snapshots, catalog.count_newest_bytes());
         if forgotten.is_ok() {
             restic.unmark_upload();
             catalog.remove(snapshots);
@@ -187,7 +188,7 @@ impl Pruning<'_> {
         listed.require_whole()?;
         *catalog = listed;
         if has_surplus {
-            self.restic.check(catalog.newest_own().map_or(0, |newest| newest.bytes), None)?;
+            self.restic.check(catalog.count_newest_bytes(), None)?;
         }
         self.prune(catalog, checked, has_leftovers)
     }

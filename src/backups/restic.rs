@@ -138,7 +138,12 @@ impl<'a> Restic<'a> {
         Self { repository, ..self.clone() }
     }
 
-    /// The same, and sorts the backups as the cluster with this State would.
+    pub(crate) fn with_caller<'b>(&self, caller: ResticCaller<'b>) -> Restic<'b> {
+        let Self { repository, program, variables, cache, us, .. } = self.clone();
+        Restic { repository, program, variables, cache, us, caller }
+    }
+
+    /// For another repository, and sorts the backups as the cluster with this State would.
     pub(crate) fn read_as(&self, state: &State, repository: String) -> Self {
         Self { us: BackupMaker::of_state(state), ..self.with_repository(repository) }
     }
@@ -272,7 +277,7 @@ impl<'a> Restic<'a> {
         at: WallMs,
         bytes: u64,
     ) -> anyhow::Result<SavedSnapshot> {
-        let time = format_utc(WallMs(at.0 / 1_000 * 1_000)).replace('T', " ").replace('Z', "");
+        let time = format_snapshot_time(at);
         let mut arguments = vec!["backup", "--host", "quorate", "--tag", tags, "--time", &time];
         match draft {
             Some(draft) => arguments.extend(["--ignore-inode", "--parent", draft.snapshot.as_str()]),
@@ -291,8 +296,12 @@ impl<'a> Restic<'a> {
         Ok(SavedSnapshot::Counted(count_saved(&require_success(output)?.stdout)))
     }
 
-    /// True if the snapshot has every entry that its folder had. restic leaves out a file that it cannot read to the end.
+    /// True if the snapshot has every entry that its folder had, and its dump is there. restic leaves out a file that it
+    /// cannot read to the end.
     pub(crate) fn is_complete(&self, entry: &CatalogEntry) -> anyhow::Result<bool> {
+        if entry.lacks_dump() {
+            return Ok(false);
+        }
         let command = self.build_command(&["ls", "--json", "--no-lock", &entry.snapshot], &self.cache);
         let is_entry =
             |line: &&[u8]| serde_json::from_slice::<ListedLine>(line).is_ok_and(|it| it.path.is_some());
@@ -417,6 +426,11 @@ fn select_variables(mut variables: Variables, repository: &str, name: &str) -> a
     variables
         .retain(|name, _| [&[PASSWORD][..], keys, &OPTIONAL_VARIABLES[..]].concat().contains(&name.as_str()));
     Ok(variables)
+}
+
+/// The value of `--time`.
+pub(crate) fn format_snapshot_time(at: WallMs) -> String {
+    format_utc(WallMs(at.0 / 1_000 * 1_000)).replace('T', " ").replace('Z', "")
 }
 
 pub(crate) fn transfer_time(bytes: u64) -> TimeLimits {

@@ -1,6 +1,7 @@
 //! Watches one restic process, and passes on what it complains of. restic retries a storage that fails for up to 15
 //! minutes and waits in silence for one that does not answer, so its exit alone would tell an operator too late.
 
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -131,6 +132,20 @@ pub(crate) fn run_watched(
     is_answer: fn(&str) -> bool,
 ) -> anyhow::Result<ProgramOutput> {
     watch_run(start_run(command)?, limits, caller, read_output, is_answer)
+}
+
+/// Like [`run_watched`], for a restic that writes to another program.
+pub(crate) fn run_into(
+    command: Command,
+    stdout: OwnedFd,
+    limits: TimeLimits,
+    caller: ResticCaller<'_>,
+) -> anyhow::Result<ProgramOutput> {
+    let run = BlockingRun::start(command, |mut command| {
+        command.stdout(stdout);
+        spawn(command)
+    });
+    watch_run(run.context("restic cannot be started")?, limits, caller, &mut Vec::clear, |_| false)
 }
 
 fn watch_run(

@@ -24,13 +24,14 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout_at;
 
 use crate::BackupNode;
-use crate::catalog::{BackupCatalog, FolderSize, name_end_tag};
+use crate::catalog::{BackupCatalog, CatalogEntry, FolderSize, name_end_tag};
 use crate::damage::{DamagedRepository, is_marked_damaged};
 use crate::database_restoring::{SeedDownloads, list_needed_downloads};
 use crate::database_saving::{find_own_primary, save_database};
 use crate::drafts::remove_unused_records;
 use crate::moments::{MomentSurvey, record_list};
 use crate::new_certificates::back_up_new_certificates;
+use crate::project_database::dumping::{DatabaseDumping, DumpInterruption, OnWaiter};
 use crate::pruning::{Pruning, advise_on_room};
 use crate::restic::{Restic, SavedSnapshot};
 use crate::restic_run::{ResticCaller, UnwatchedRestic};
@@ -56,6 +57,11 @@ const LAST_RETRY: Millis = Millis(5 * 60_000);
 const LAST_CHECK_RETRY: Millis = Millis(60 * 60_000);
 /// An attempt may fail just because the instance is starting or stopping, so the first failure is not reported.
 const REPORTED_FAILURES: u32 = 2;
+/// A dump gives way to other sessions so many times in a row. Otherwise, an application that often locks a table would
+/// never get a backup.
+const MAX_INTERRUPTIONS: u32 = 3;
+/// The delay after the first of those times. It doubles, so that a series of migrations can end.
+const FIRST_INTERRUPTION_DELAY: Millis = Millis(5_000);
 pub(crate) const MAX_FAILURE_CHARS: usize = 600;
 
 /// The attempts at a backup that is due.
@@ -63,6 +69,8 @@ struct BackupAttempts {
     due_since: BootMs,
     is_running: bool,
     failures: u32,
+    /// How often another session has interrupted the dump of the project's database.
+    interruptions: u32,
     retry_at: BootMs,
     /// The policy, the version of the secret and the request. An operator who changes one has probably mended the cause.
     tried_with: (DataBackupPolicy, Option<u64>, Option<WallMs>),
@@ -191,6 +199,7 @@ fn start_due_backups(node: &Arc<dyn BackupNode>, table: &Arc<AttemptTable>) {
             due_since: now,
             is_running: false,
             failures: 0,
+            interruptions: 0,
             retry_at: now,
             tried_with: tried_with.clone(),
         });
@@ -199,7 +208,8 @@ fn start_due_backups(node: &Arc<dyn BackupNode>, table: &Arc<AttemptTable>) {
             && !state.is_database(&slot.service)
             && !node.is_healthy(slot);
         let may_try = attempts.retry_at <= now || attempts.tried_with != tried_with;
-        if attempts.is_running || is_starting || !may_try || running >= MAX_RUNNING {
+        let has_to_wait = is_starting || state.is_dump_held_back(slot);
+        if attempts.is_running || has_to_wait || !may_try || running >= MAX_RUNNING {
             continue;
         }
         running += 1;
@@ -212,7 +222,23 @@ fn start_due_backups(node: &Arc<dyn BackupNode>, table: &Arc<AttemptTable>) {
 
 fn attempt_backup(node: &dyn BackupNode, table: &AttemptTable, id: &InstanceId, policy: &DataBackupPolicy) {
     let slot = &id.slot;
-    let outcome = make_backup(node, id, policy);
+    let interruptions = lock(table).get(slot).map_or(0, |attempts| attempts.interruptions);
+    let on_waiter = if interruptions < MAX_INTERRUPTIONS { OnWaiter::GiveWay } else { OnWaiter::Continue };
+    let outcome = make_backup(node, id, policy, on_waiter);
+    if let Some(why) = outcome.as_ref().err().and_then(|error| error.downcast_ref::<DumpInterruption>())
+        && let is_of_release = matches!(why, DumpInterruption::Release)
+        && (is_of_release || on_waiter == OnWaiter::GiveWay)
+    {
+        tracing::info!(%slot, "the backup will be made again, because {why}");
+        if let Some(attempts) = lock(table).get_mut(slot) {
+            attempts.is_running = false;
+            if !is_of_release {
+                attempts.retry_at = boot_now() + Millis(FIRST_INTERRUPTION_DELAY.0 << interruptions);
+                attempts.interruptions += 1;
+            }
+        }
+        return;
+    }
     let failures = lock(table).get(slot).map_or(1, |attempts| attempts.failures.saturating_add(1));
     let is_damaged = outcome.as_ref().is_err_and(anyhow::Error::is::<DamagedRepository>);
     if let Err(error) = &outcome {
@@ -255,12 +281,13 @@ pub(crate) fn make_backup(
     node: &dyn BackupNode,
     id: &InstanceId,
     policy: &DataBackupPolicy,
+    on_waiter: OnWaiter,
 ) -> anyhow::Result<()> {
     let save = |restic: &Restic<'_>, before: &BackupCatalog| {
         if node.state().is_database(&id.slot.service) {
             return Ok((save_database(node, id, restic, before)?, None));
         }
-        save_staged(node, id, policy, restic, before)
+        save_staged(node, id, policy, (restic, before), on_waiter)
     };
     match store_backup(node, id, policy, &save) {
         Err(error) if error.is::<RoomWasMade>() => store_backup(node, id, policy, &save),
@@ -300,7 +327,7 @@ fn store_backup(
     let pruning = Pruning { node, id, restic: &restic };
     let is_final = match add_backup(&pruning, (&state, policy), &mut catalog, save) {
         Ok(is_final) => is_final,
-        Err(error) if error.is::<FailedCheck>() => return Err(error),
+        Err(error) if error.is::<FailedCheck>() || error.is::<DumpInterruption>() => return Err(error),
         Err(error) => return Err(settle_failure(&pruning, catalog, had_leftovers, error)),
     };
     if !had_leftovers {
@@ -393,7 +420,9 @@ fn add_backup(
                 asked.duration_since(cluster_now()).min(REQUEST_LEAD).0,
             ));
         }
-        let is_final = node.state().has_generation_ended(slot, id.token);
+        // Other projects may write to the database while its owner is stopped.
+        let is_shared = state.find_dumped_database(slot).is_some_and(|(_, it)| !it.shared_with.is_empty());
+        let is_final = node.state().has_generation_ended(slot, id.token) && !is_shared;
         if restic.is_damaged() {
             // restic stores the contents that a repair has dropped only if it reads their files again.
             restic.abandon_draft(slot);
@@ -462,8 +491,8 @@ fn save_staged(
     node: &dyn BackupNode,
     id: &InstanceId,
     policy: &DataBackupPolicy,
-    restic: &Restic<'_>,
-    before: &BackupCatalog,
+    (restic, before): (&Restic<'_>, &BackupCatalog),
+    on_waiter: OnWaiter,
 ) -> anyhow::Result<UncheckedBackup> {
     let root = open_work_root(node.layout())?;
     let name = name_for_saving(&id.slot);
@@ -472,10 +501,14 @@ fn save_staged(
     let origin = before.find_origin(&state, &id.slot);
     let copy = root.create_folder(&name, OWNER_ONLY)?;
     let path = work_root(node.layout()).join(&name);
-    let staging = BackupStaging { node, id, policy, restic, catalog: before, copy: &copy, path: &path };
-    let saved = staging.stage().and_then(|StagedBackup { bytes, moment, parent }| {
+    let dumping = DatabaseDumping { node, slot: &id.slot, restic, catalog: before, on_waiter };
+    let staged = dumping.dump_beside(|witness| {
+        BackupStaging { node, id, policy, restic, catalog: before, copy: &copy, path: &path, witness }.stage()
+    });
+    let saved = staged.and_then(|(StagedBackup { bytes, moment, parent }, dump)| {
         let tags = before.build_tags(id.token, FolderSize { bytes, entries: count_entries(&copy)? }, origin);
         let tags = tags + &build_step_tag(&state, &node.state(), &id.slot);
+        let tags = tags + &dump.map(|dump| dump.build_tags()).unwrap_or_default();
         let tags = format!("{tags},{}", name_end_tag(moment.until));
         Ok((restic.save(parent.as_ref(), &path, &tags, moment.from, bytes)?, moment.from))
     });
@@ -484,7 +517,8 @@ fn save_staged(
     let mut early_check = start_early_check(restic, before, at);
     // Each call of restic spends half a second on the key, so the files are listed again only if a backup is missing.
     let mut catalog = restic.read_snapshots(before.list_snapshot_ids())?;
-    if catalog.require_whole().is_err() || catalog.find_made(id.token, before.next_number()).is_none() {
+    let made = catalog.find_made(id.token, before.next_number());
+    if catalog.require_whole().is_err() || made.is_none_or(CatalogEntry::lacks_dump) {
         // The check may have missed the same snapshot.
         early_check = None;
         catalog = restic.list()?.context("the repository is gone")?;
@@ -494,6 +528,7 @@ fn save_staged(
         catalog.find_made(id.token, before.next_number()).context("restic does not list the new snapshot")?;
     // A restore makes the same check, and that would be too late to learn that it fails.
     let gap = match saved {
+        _ if made.lacks_dump() => Some("the repository has lost the dump of the database".to_owned()),
         SavedSnapshot::Counted(count) if count == made.entries || restic.is_complete(made)? => None,
         SavedSnapshot::Counted(_) => Some("restic has left files out, without saying why".to_owned()),
         SavedSnapshot::LacksFiles(why) => Some(why),

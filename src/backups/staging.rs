@@ -38,6 +38,7 @@ use rustix::fs::FileType;
 use crate::BackupNode;
 use crate::catalog::BackupCatalog;
 use crate::drafts::check_host;
+use crate::node::FreezeWitness;
 use crate::own_folders::{check_nested_mounts, open_own_folder};
 use crate::own_folders_missing::check_missing_folder;
 use crate::restic::{DraftParent, Restic};
@@ -69,6 +70,7 @@ pub(crate) struct BackupStaging<'a> {
     /// The empty folder that gets the copy.
     pub(crate) copy: &'a OpenFolder,
     pub(crate) path: &'a Path,
+    pub(crate) witness: Option<&'a dyn FreezeWitness>,
 }
 
 impl BackupStaging<'_> {
@@ -90,7 +92,7 @@ impl BackupStaging<'_> {
         let state = self.node.state();
         let capture =
             state.services.get(&self.id.slot.service).and_then(|record| record.spec.state.capture());
-        if trees.len() == 1 && capture.is_some_and(|(_, command)| command.is_some()) {
+        if trees.len() == 1 && self.witness.is_none() && capture.is_some_and(|(_, command)| command.is_some()) {
             self.restic.abandon_draft(&self.id.slot);
             return self.copy_trees(&trees, None);
         }
@@ -225,7 +227,7 @@ impl BackupStaging<'_> {
         let mut has_writer_ended = false;
         let (sent, written) = std::thread::scope(|scope| {
             let writer = scope.spawn(write);
-            let sent = node.send_state(id, trees, &mut |tree, piece| {
+            let sent = node.send_state(id, trees, self.witness, &mut |tree, piece| {
                 ensure!(!node.is_stopping(), "the node is stopping");
                 if booking.is_none()
                     && let Some(announced) = find_announced_size(&piece)

@@ -29,10 +29,6 @@ fn choose_part(total_bytes: u64, passed: WallMs, newest: WallMs) -> Option<(u64,
     (day != newest.0 / DAY_MS).then_some((day % PARTS + 1, PARTS))
 }
 
-fn sum_bytes(catalog: &BackupCatalog) -> u64 {
-    catalog.list_backups().iter().map(|backup| backup.bytes).fold(0, u64::saturating_add)
-}
-
 /// Starts the check of a backup that has just been stored, so that it runs while the snapshots are listed. A check that
 /// downloads data waits for that list, because the backup may yet be refused.
 pub(crate) fn start_early_check(
@@ -40,7 +36,7 @@ pub(crate) fn start_early_check(
     before: &BackupCatalog,
     at: WallMs,
 ) -> Option<UnwatchedRestic> {
-    if choose_part(sum_bytes(before), before.newest_own()?.at, at).is_some() {
+    if choose_part(before.count_bytes(), before.newest_own()?.at, at).is_some() {
         return None;
     }
     UnwatchedRestic::start(restic.build_command(&CHECK, &restic.cache)).ok()
@@ -55,7 +51,7 @@ pub(crate) fn verify_repository(
     early_check: Option<UnwatchedRestic>,
 ) -> anyhow::Result<()> {
     let newest = catalog.newest_own().context("restic does not list the new snapshot")?;
-    let total_bytes = sum_bytes(catalog);
+    let total_bytes = catalog.count_bytes();
     let passed = recorded.first().map(|backup| backup.at).unwrap_or_default();
     // Only the node that has met damage has its mark, and the instance may have moved since.
     let is_in_doubt =
@@ -64,12 +60,12 @@ pub(crate) fn verify_repository(
     let part = choose_part(total_bytes, passed, newest.at);
     let checked = if let Some(check) = early_check.filter(|_| !needs_all && part.is_none()) {
         check
-            .finish(transfer_time(newest.bytes), restic.caller)
+            .finish(transfer_time(catalog.count_newest_bytes()), restic.caller)
             .and_then(|output| restic.require_intact(output))
     } else if needs_all {
         restic.check_in_full(total_bytes)
     } else {
-        restic.check(newest.bytes, part)
+        restic.check(catalog.count_newest_bytes(), part)
     };
     let checked = checked.context(FailedCheck);
     if restic.is_damaged() { checked.context(DamagedRepository) } else { checked }

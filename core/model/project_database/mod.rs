@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod faults;
+pub mod backup;
 pub mod orders;
 pub mod roles;
 pub mod variables;

@@ -541,6 +541,7 @@ impl EntryApplier<'_> {
             self.state.copy_trust.remove(&slot);
             self.state.data_backups.remove(&slot);
             self.state.backup_moments.remove(&slot);
+            self.state.backup_databases.remove(&slot);
             self.state.backup_requests.remove(&slot);
             self.forget_restore_request(&slot);
             self.state.restores.remove(&slot);

@@ -251,6 +251,9 @@ impl EntryApplier<'_> {
             BackupNews::Moments(moments) => {
                 self.state.backup_moments.insert(slot.clone(), moments.clone());
             }
+            BackupNews::Databases(databases) => {
+                self.state.backup_databases.insert(slot.clone(), databases.clone());
+            }
             BackupNews::Failed(why) => record.failure = Some(why.clone()),
             BackupNews::Restoring(backup) => {
                 let origin = if backup.other_cluster.is_some() { ", which another cluster made" } else { "" };

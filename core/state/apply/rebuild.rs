@@ -50,6 +50,7 @@ impl State {
             data: RecordTable::new(),
             data_backups: RecordTable::new(),
             backup_moments: RecordTable::new(),
+            backup_databases: RecordTable::new(),
             restores: RecordTable::new(),
             database_versions: RecordTable::new(),
             lone_restores: RecordTable::new(),

@@ -26,6 +26,7 @@ use quorate_state::command::{Actor, AssetChange, Command, DataChange, Proposal};
 use quorate_state::{ClusterSettings, DataHome, PendingData, SlotBackups, SlotData, State};
 
 use super::database::{NoteDatabase, promote};
+use crate::project_database::dumping::OnWaiter;
 use crate::saving::make_backup;
 use crate::{BackupNode, DatabaseTools, fetch_backup};
 
@@ -124,7 +125,7 @@ impl LoneNode {
             since: Revision(1),
         };
         self.set_data(SlotData { home: Some(home), ..SlotData::default() });
-        make_backup(self, &self.id, &self.state().backup_policy(&self.id.slot).unwrap())?;
+        make_backup(self, &self.id, &self.state().backup_policy(&self.id.slot).unwrap(), OnWaiter::GiveWay)?;
         Ok(self.state().find_backups(&self.id.slot).unwrap().clone())
     }
 
@@ -186,6 +187,7 @@ impl BackupNode for LoneNode {
         &self,
         _: &InstanceId,
         trees: &[LiveTree<'_>],
+        _: Option<&dyn crate::FreezeWitness>,
         send: &mut dyn FnMut(usize, StatePiece) -> anyhow::Result<()>,
     ) -> anyhow::Result<DataMoment> {
         let account = Account::current()?;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_backups::BackupNode;
+use quorate_backups::{BackupNode, FreezeWitness};
 use quorate_copies::bookings::RoomBooking;
 use quorate_copies::overrun::CopyPurpose;
 use quorate_copies::protocol::{CopyFormat, StatePiece};
@@ -94,6 +94,7 @@ impl BackupNode for NodeContext {
         &self,
         id: &InstanceId,
         trees: &[LiveTree<'_>],
+        witness: Option<&dyn FreezeWitness>,
         send: &mut dyn FnMut(usize, StatePiece) -> anyhow::Result<()>,
     ) -> anyhow::Result<DataMoment> {
         super::standby_source::send_copy(
@@ -102,7 +103,7 @@ impl BackupNode for NodeContext {
             CopyPurpose::Backup,
             CopyFormat::Steps,
             &mut Default::default(),
-            trees,
+            (trees, witness),
             send,
         )
     }

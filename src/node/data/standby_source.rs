@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use futures::Stream;
+use quorate_backups::FreezeWitness;
 use quorate_copies::kept_index::KeptIndex;
 use quorate_copies::manifest::append_manifest_part;
 use quorate_copies::overrun::{CopyPurpose, FreezeOverrun, OverrunSeries};
@@ -43,6 +44,10 @@ use crate::peers::client::encode_packet;
 const WORKING_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a backup waits for a standby copy that is due, to share its freeze.
 const SHARING_PATIENCE: Millis = Millis(10_000);
+/// How long a freeze waits for a database that has answered just before it.
+const WITNESS_PATIENCE: Millis = Millis(250);
+/// The same if nothing runs, so that nobody waits for the thaw.
+const STOPPED_WITNESS_PATIENCE: Millis = Millis(10_000);
 /// An index is kept until the next copy is this much overdue.
 const INDEX_PATIENCE: Duration = Duration::from_secs(5 * 60);
 
@@ -114,7 +119,7 @@ pub(crate) async fn serve_copy(
         }
         prune_indexes(&context, &id.slot, 1);
         let mut fingerprint = CopyFingerprint::default();
-        let sent = send_copy(&context, &id, CopyPurpose::Standby, format, &mut copy, &[], |_, piece| {
+        let sent = send_copy(&context, &id, CopyPurpose::Standby, format, &mut copy, (&[], None), |_, piece| {
             fingerprint.add_piece(&piece);
             send(Ok(StandbyAnswer::Piece(piece)))
         });
@@ -157,14 +162,14 @@ pub(super) fn open_source(context: &NodeContext, id: &InstanceId) -> anyhow::Res
 }
 
 /// Returns the moment that the copy shows: the span of the freeze, or of the snapshot command. Only a backup has
-/// `trees`: first the state folder, and then the project's own folders.
+/// `trees`: first the state folder, and then the project's own folders. Its `witness` stands for the project's database.
 pub(super) fn send_copy(
     context: &NodeContext,
     id: &InstanceId,
     purpose: CopyPurpose,
     format: CopyFormat,
     copy: &mut CopyContinuity,
-    trees: &[LiveTree<'_>],
+    (trees, witness): (&[LiveTree<'_>], Option<&dyn FreezeWitness>),
     mut send: impl FnMut(usize, StatePiece) -> anyhow::Result<()>,
 ) -> anyhow::Result<DataMoment> {
     let work = &context.local_work;
@@ -200,8 +205,8 @@ pub(super) fn send_copy(
     let in_member =
         in_member.filter(|(_, member)| sees_all_data(&found, |volume| member.uses_stack_volume(volume)));
     let snapshot_command = if spec.stack.is_some() && in_member.is_none() { None } else { snapshot_command };
-    // The same holds for the project's own folders.
-    let snapshot_command = snapshot_command.filter(|_| trees.len() <= 1);
+    // The same holds for the project's own folders, and for its database.
+    let snapshot_command = snapshot_command.filter(|_| trees.len() <= 1 && witness.is_none());
     let choice = trees.first().map(|tree| tree.choice.clone()).unwrap_or_default();
     let (writer, writer_spec) = in_member.unwrap_or((id.clone(), spec));
     let moment = if let Some((hook, (run, _))) = snapshot_command.zip(instances.current_run(&writer)) {
@@ -250,7 +255,7 @@ pub(super) fn send_copy(
         }
         let find_run = || instances.current_run(id).map(|(run, _)| run);
         let run_before = find_run();
-        let mut freezer = GuardFreezer::new(context, slot, pause);
+        let mut freezer = GuardFreezer { witness, ..GuardFreezer::new(context, slot, pause) };
         let own_account = Account::current()?;
         let own_owners = FileOwners::load(&own_account);
         let own_reader = StateReader::for_this_host(&own_account, &own_owners);
@@ -306,12 +311,14 @@ pub(crate) struct GuardFreezer<'a> {
     began: BootMs,
     /// The revision of the State from which the slots were listed.
     listed_at: u64,
+    witness: Option<&'a dyn FreezeWitness>,
 }
 
 impl<'a> GuardFreezer<'a> {
     pub(crate) fn new(context: &'a NodeContext, slot: &'a SlotId, pause: Millis) -> Self {
         Self {
             listed_at: 0,
+            witness: None,
             context,
             slot,
             pause,
@@ -367,6 +374,7 @@ impl<'a> GuardFreezer<'a> {
 
 impl Freezer for GuardFreezer<'_> {
     fn freeze(&mut self) -> anyhow::Result<Option<BootMs>> {
+        self.witness.map_or(Ok(()), FreezeWitness::prepare)?;
         let work = &self.context.local_work;
         let state = self.context.applied_state();
         self.slots = state.list_slots_to_freeze(self.slot);
@@ -389,6 +397,11 @@ impl Freezer for GuardFreezer<'_> {
     fn thaw(&mut self) -> anyhow::Result<()> {
         let work = &self.context.local_work;
         let held = self.held.take().context("the instance was not frozen")?;
+        if let Some(witness) = self.witness {
+            let left = held.thaw_at.map(|limit| Millis(limit.duration_since(boot_now()).0 / 2));
+            let patience = left.map_or(STOPPED_WITNESS_PATIENCE, |left| left.min(WITNESS_PATIENCE));
+            witness.witness(Duration::from_millis(patience.0));
+        }
         self.thawed_at = cluster_now();
         // This node starts only what its State has, so a writer that was deployed during the freeze is listed by now.
         let state = self.context.applied_state();

@@ -1,0 +1,11 @@
+//! A project's own database in the backups of its stack.
+//!
+//! The dump is a restic snapshot of its own (`stored_dumps`), and shows the moment at which the stack's files were frozen
+//! (`dumping`). It streams between PostgreSQL's programs (`client`) and restic in both directions, so it is never on the
+//! node's disk.
+
+mod client;
+mod dump_session;
+pub(crate) mod dumping;
+pub(crate) mod loading;
+pub(crate) mod stored_dumps;
