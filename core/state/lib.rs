@@ -117,6 +117,7 @@ pub use data_writers::RivalWriter;
 pub use database_backups::BY_RESTORE;
 pub use database_forecast::{DatabaseCheck, DatabaseForecast};
 pub use database_versions::{CopyDatabase, DatabaseNeed};
+pub use database_dumps::BackupDatabases;
 pub use delegated::delegated_name;
 pub use deploy_turns::{DeployTurnVerdict, ReleaseAhead};
 pub use file_canary::FileTurn;
@@ -323,7 +324,7 @@ pub struct State {
     /// The moment that each backup of a slot shows, as far as its node has reported that.
     pub backup_moments: RecordTable<SlotId, BackupMoments>,
     /// The backups of each stack that have the project's database.
-    pub backup_databases: RecordTable<SlotId, database_dumps::BackupDatabases>,
+    pub backup_databases: RecordTable<SlotId, BackupDatabases>,
     /// The time of an operator's request for a backup, until that backup is made.
     pub backup_requests: RecordTable<SlotId, quorate_model::units::WallMs>,
     /// Which steps have run on the data of each slot, and on their copies and backups.

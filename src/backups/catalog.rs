@@ -305,7 +305,9 @@ impl BackupCatalog {
 
     /// The databases of the backups in that list.
     pub(crate) fn list_databases(&self) -> BTreeMap<BackupId, BackupDatabase> {
-        self.list_for_state().filter_map(|entry| Some((entry.backup.id, entry.dump.as_ref()?.database))).collect()
+        self.list_for_state()
+            .filter_map(|entry| Some((entry.backup.id, entry.dump.as_ref()?.database)))
+            .collect()
     }
 
     /// The size of the backups in that list, with their dumps.
@@ -322,7 +324,8 @@ impl BackupCatalog {
     pub(crate) fn list_unused_dumps(&self, removed: &[String]) -> Vec<String> {
         let kept = self.own.iter().chain(&self.others).filter(|entry| !removed.contains(&entry.snapshot));
         let used = BTreeSet::from_iter(kept.filter_map(|entry| Some(&entry.dump.as_ref()?.name)));
-        let unused = self.dumps.iter().filter(|dump| dump.cluster == self.us.cluster && !used.contains(&dump.name));
+        let unused =
+            self.dumps.iter().filter(|dump| dump.cluster == self.us.cluster && !used.contains(&dump.name));
         unused.map(|dump| dump.snapshot.clone()).collect()
     }
 

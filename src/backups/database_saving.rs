@@ -131,7 +131,11 @@ fn open_input(command: &mut Command) -> std::io::Result<UnixStream> {
 }
 
 /// The same for a socket that exists.
-pub(crate) fn attach_input(command: &mut Command, reader: UnixStream, writer: &UnixStream) -> std::io::Result<()> {
+pub(crate) fn attach_input(
+    command: &mut Command,
+    reader: UnixStream,
+    writer: &UnixStream,
+) -> std::io::Result<()> {
     let inherited = writer.try_clone()?;
     command.stdin(OwnedFd::from(reader));
     #[expect(unsafe_code, reason = "no other child may inherit the socket")]

@@ -38,7 +38,8 @@ pub(crate) fn record_moments(
     let moments = catalog.list_moments(state.find_capture_method(&id.slot));
     let databases = catalog.list_databases();
     let knows_moments = state.backup_moments.get(&id.slot) == Some(&moments);
-    let knows_databases = state.backup_databases.get(&id.slot).map_or(databases.is_empty(), |it| *it == databases);
+    let knows_databases =
+        state.backup_databases.get(&id.slot).map_or(databases.is_empty(), |it| *it == databases);
     let record = |news| node.record_news(id, &restic.repository, news);
     state.level < FeatureLevel::V0_14
         || ((knows_moments || record(BackupNews::Moments(moments)))

@@ -92,7 +92,8 @@ impl BackupStaging<'_> {
         let state = self.node.state();
         let capture =
             state.services.get(&self.id.slot.service).and_then(|record| record.spec.state.capture());
-        if trees.len() == 1 && self.witness.is_none() && capture.is_some_and(|(_, command)| command.is_some()) {
+        if trees.len() == 1 && self.witness.is_none() && capture.is_some_and(|(_, command)| command.is_some())
+        {
             self.restic.abandon_draft(&self.id.slot);
             return self.copy_trees(&trees, None);
         }

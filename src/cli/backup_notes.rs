@@ -16,6 +16,12 @@ pub(super) fn list_left_out(view: &ClusterView, data: &DataView) -> Vec<String> 
         .collect()
 }
 
+/// Names the project's database, which the table of copies lacks.
+pub(super) fn locate_database(view: &ClusterView, data: &DataView) -> Option<String> {
+    let database = view.services.get(&data.service)?.spec.project_database.as_ref()?;
+    Some(format!("its database {} is in {}", database.name, database.server))
+}
+
 /// What a restore does not bring back. Empty for any other change.
 pub(super) fn list_restore_gaps(view: &ClusterView, data: &DataView, change: &DataChange) -> Vec<String> {
     let (DataChange::RestoreStack { scope, .. } | DataChange::RestoreErasing { scope, .. }) = change else {

@@ -18,6 +18,7 @@ use crate::client::ApiClient;
 use crate::data_list::{format_all_data, format_cluster_snapshot, format_outside_needs};
 use crate::fetch::fetch_selection;
 use crate::list::{ListArgs, ListFormat, filter_rows, print_extended_list};
+use crate::output_format::print_note;
 use crate::report::{WriteReport, report_write};
 use crate::table::{TextTable, format_duration};
 
@@ -53,6 +54,7 @@ async fn back_up_now(client: &mut ApiClient, subject: &str) -> Result<(), ApiErr
             format!("see `quorate state {subject}`"),
         )
     };
+    let mut has_told_wait = false;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let selection = ViewSelection { with_stacks: true, ..ViewSelection::of_services(&[name]) };
@@ -85,6 +87,11 @@ async fn back_up_now(client: &mut ApiClient, subject: &str) -> Result<(), ApiErr
         });
         if let Some(why) = backups.failure.as_ref().or(wait) {
             return Err(fail(why));
+        }
+        if let Some(wait) = backups.explain_wait()
+            && !std::mem::replace(&mut has_told_wait, true)
+        {
+            print_note(&format!("the backup of {subject} {wait}"));
         }
     }
 }
@@ -155,7 +162,7 @@ fn instance_backups_table(view: &ClusterView, filter: &str) -> String {
             crate::stacks::label_slot(&data.instance),
             if it.read_only { "read only".to_owned() } else { it.schedule.clone() },
             newest.map(|backup| format_duration(view.at.duration_since(backup.at).0)).unwrap_or_default(),
-            newest.map(|backup| format_bytes(backup.bytes)).unwrap_or_default(),
+            newest.map(|backup| format_bytes(backup.count_bytes())).unwrap_or_default(),
             it.backups.len().to_string(),
             it.repository.clone(),
             it.describe_problem(view.at).unwrap_or_default(),
@@ -181,6 +188,13 @@ pub(super) fn list_instance_backups(view: &ClusterView, data: &DataView) -> Stri
             backup.other_cluster.as_ref().map_or("this cluster".to_owned(), |id| format!("cluster {id}")),
         ]);
     }
+    let has_databases = data.list_backups().iter().any(|backup| backup.database.is_some());
+    let databases = data.list_backups().iter().map(|backup| match backup.database {
+        Some(database) => format!("{}, PostgreSQL {}", format_bytes(database.bytes), database.major),
+        None if has_databases => "none".to_owned(),
+        None => String::new(),
+    });
+    table.add_column_if_used("DATABASE", databases);
     let steps = data.list_backups().iter().map(|backup| quorate_view::describe_step_runs(&backup.steps));
     table.add_column_if_used("STEPS", steps);
     format!("\n{}", table.render("no backup is known yet"))

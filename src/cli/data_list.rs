@@ -49,7 +49,7 @@ pub(super) fn format_all_data(view: &ClusterView, filter: &str) -> String {
         reasons.dedup();
         let cells = [
             item.name_owner().to_owned(),
-            data.describe(),
+            item.locate(),
             label_cover(&data.standby, join_nodes(&item.standby_nodes)),
             label_cover(&data.backup, age.unwrap_or_default()),
             reasons.join("; "),

@@ -129,7 +129,9 @@ impl DataChange {
         match self {
             Self::RecordBackupSteps(_) | Self::DateCopy(_) | Self::AcceptSteps => FeatureLevel::V0_14,
             Self::AssignStandbys(_) | Self::TakeStandby(_) => FeatureLevel::V0_8,
-            Self::RecordBackups { news: BackupNews::Moments(_) | BackupNews::Databases(_), .. } => FeatureLevel::V0_14,
+            Self::RecordBackups { news: BackupNews::Moments(_) | BackupNews::Databases(_), .. } => {
+                FeatureLevel::V0_14
+            }
             Self::Restore(_) | Self::RecordBackups { .. } => FeatureLevel::V0_11,
             Self::AdoptImageVolumes(_) => FeatureLevel::V0_11,
             Self::LeaveGoneHost(_) => FeatureLevel::V0_14,

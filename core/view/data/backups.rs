@@ -1,9 +1,10 @@
 //! The backups of an instance's data as people and scripts see them. Scripts rely on the field names.
 
 use quorate_model::data_backup::{BackupId, DataBackup};
-use quorate_model::ids::SlotId;
+use quorate_model::ids::{GroupName, SlotId};
 use quorate_model::job::format_utc;
 use quorate_model::moment::{DataMoment, select_until};
+use quorate_model::project_database::backup::BackupDatabase;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::plan_report::format_bytes;
 use quorate_state::{RestoreStage, State};
@@ -70,6 +71,9 @@ pub struct DataBackupsView {
     /// What restores have left of a project's database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database_versions: Option<crate::DatabaseVersionsView>,
+    /// The project whose release has to end before the next backup, because a dump would delay its migrations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited_release: Option<GroupName>,
 }
 
 /// One backup.
@@ -89,10 +93,13 @@ pub struct DataBackupView {
     /// The steps that may change these data, and which release last ran each before this backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<crate::model::steps::StepRunView>,
+    /// The project's database, if the backup has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database: Option<BackupDatabase>,
 }
 
 impl DataBackupView {
-    fn of_backup((backup, moment): (&DataBackup, DataMoment)) -> Self {
+    fn of_backup(state: &State, slot: &SlotId, (backup, moment): (&DataBackup, DataMoment)) -> Self {
         Self {
             id: backup.id,
             at: backup.at,
@@ -100,7 +107,13 @@ impl DataBackupView {
             bytes: backup.bytes,
             other_cluster: backup.other_cluster.clone(),
             steps: Vec::new(),
+            database: state.find_backup_database(slot, backup.id),
         }
+    }
+
+    /// The size of its files and its database.
+    pub fn count_bytes(&self) -> u64 {
+        self.bytes.saturating_add(self.database.map_or(0, |database| database.bytes))
     }
 
     pub fn moment(&self) -> DataMoment {
@@ -110,15 +123,18 @@ impl DataBackupView {
     /// Such as `the backup of 2027-01-31T02:30:00Z (42 MiB)`.
     pub fn describe(&self) -> String {
         let origin = if self.other_cluster.is_some() { ", made by another cluster" } else { "" };
-        format!("the backup of {} ({}{origin})", self.moment().describe(), format_bytes(self.bytes))
+        let database =
+            self.database.map(|it| format!(" of files and a database of {}", format_bytes(it.bytes)));
+        let size = format_bytes(self.bytes) + &database.unwrap_or_default();
+        format!("the backup of {} ({size}{origin})", self.moment().describe())
     }
 }
 
 /// Picks the newest backup of each cluster, and passes over empty ones if any has data.
 pub(crate) fn select_advised_backups(backups: &[DataBackupView]) -> Vec<&DataBackupView> {
-    let are_all_empty = backups.iter().all(|backup| backup.bytes == 0);
+    let are_all_empty = backups.iter().all(|backup| backup.count_bytes() == 0);
     let mut clusters = std::collections::BTreeSet::new();
-    let useful = backups.iter().filter(|backup| are_all_empty || backup.bytes > 0);
+    let useful = backups.iter().filter(|backup| are_all_empty || backup.count_bytes() > 0);
     useful.filter(|backup| clusters.insert(backup.other_cluster.as_deref())).collect()
 }
 
@@ -153,9 +169,18 @@ impl DataBackupsView {
         self.backups.first().is_some_and(|newest| is_in_gap(time, newest.at, self.due_at, self.is_requested))
     }
 
-    /// The time of the newest backup that this cluster made.
+    /// The newest backup that this cluster made.
+    pub(crate) fn find_newest(&self) -> Option<&DataBackupView> {
+        self.backups.iter().find(|backup| backup.other_cluster.is_none())
+    }
+
     pub(crate) fn find_newest_time(&self) -> Option<WallMs> {
-        self.backups.iter().find(|backup| backup.other_cluster.is_none()).map(|backup| backup.at)
+        self.find_newest().map(|backup| backup.at)
+    }
+
+    /// Why a backup that is due does not begin.
+    pub fn explain_wait(&self) -> Option<String> {
+        Some(format!("waits until the release of {} has ended", self.awaited_release.as_ref()?))
     }
 
     pub(crate) fn is_overdue(&self, now: WallMs) -> bool {
@@ -170,8 +195,9 @@ impl DataBackupsView {
         if let Some(due_at) = self.due_at
             && self.is_overdue(now)
         {
+            let wait = self.explain_wait().map(|wait| format!(", and {wait}")).unwrap_or_default();
             return Some(format!(
-                "is overdue: it was due at {}",
+                "is overdue: it was due at {}{wait}",
                 format_utc(WallMs(due_at.0 / 1_000 * 1_000))
             ));
         }
@@ -216,6 +242,11 @@ impl DataBackupsView {
                 self.read_only
                     .then(|| format!("{instance} gets no new backups, because of state.backup.read_only")),
             )
+            .chain(
+                self.explain_wait()
+                    .filter(|_| self.is_requested)
+                    .map(|wait| format!("the backup of {instance} {wait}")),
+            )
             .chain(trouble)
             .collect()
     }
@@ -235,12 +266,17 @@ pub(crate) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
     let restoring = pending.and_then(|pending| state.find_restored_backup(slot, pending.generation));
     let (pruning_fails_since, pruning_failure) =
         written.and_then(|record| record.pruning_failure.clone()).unzip();
-    let show =
-        |backup: &DataBackup| DataBackupView::of_backup((backup, state.find_backup_moment(slot, backup)));
+    let show = |backup: &DataBackup| {
+        DataBackupView::of_backup(state, slot, (backup, state.find_backup_moment(slot, backup)))
+    };
     Some(DataBackupsView {
         repository: policy.repository_of(slot),
         schedule: policy.schedule.clone(),
-        backups: state.list_dated_backups(slot).into_iter().map(DataBackupView::of_backup).collect(),
+        backups: state
+            .list_dated_backups(slot)
+            .into_iter()
+            .map(|it| DataBackupView::of_backup(state, slot, it))
+            .collect(),
         due_at,
         overdue_at,
         started_from: state.data_home(slot).and_then(|home| {
@@ -264,6 +300,7 @@ pub(crate) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
         restore_failure: state.find_restore_failure(slot).cloned(),
         has_erased_data: state.is_erased_for_restore(slot),
         database_versions: None,
+        awaited_release: state.find_release_before_dump(slot).cloned(),
     })
 }
 
@@ -333,6 +370,7 @@ mod tests {
                 bytes,
                 other_cluster: cluster.map(str::to_owned),
                 steps: Vec::new(),
+                database: None,
             }));
             Vec::from_iter(select_advised_backups(&backups).into_iter().map(|backup| backup.id.0))
         };

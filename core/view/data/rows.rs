@@ -36,6 +36,7 @@ pub(crate) struct DataRowTracker {
     seen_standbys: RecordTable<SlotId, SlotStandbys>,
     seen_backups: RecordTable<SlotId, SlotBackups>,
     seen_moments: RecordTable<SlotId, quorate_state::BackupMoments>,
+    seen_dumps: RecordTable<SlotId, quorate_state::BackupDatabases>,
     seen_restores: RecordTable<SlotId, RestoreRequest>,
     seen_progress: RecordTable<SlotId, quorate_state::SlotRestore>,
     seen_databases: RecordTable<ServiceName, quorate_state::DatabaseVersions>,
@@ -91,6 +92,15 @@ impl DataRowTracker {
         self.seen_backups = state.data_backups.clone();
         changes.slots.extend(state.backup_moments.changed_keys(&self.seen_moments).cloned());
         self.seen_moments = state.backup_moments.clone();
+        changes.slots.extend(state.backup_databases.changed_keys(&self.seen_dumps).cloned());
+        self.seen_dumps = state.backup_databases.clone();
+        let awaits_other_release = |slot: &SlotId| {
+            let backups = self.rows.get(slot).and_then(|row| row.backups.as_ref());
+            backups.is_some_and(|it| it.awaited_release.as_ref() != state.find_release_before_dump(slot))
+        };
+        changes
+            .slots
+            .extend(state.stacks.keys().map(|owner| owner.first_slot()).filter(awaits_other_release));
         changes.slots.extend(state.restore_requests.changed_keys(&self.seen_restores).cloned());
         self.seen_restores = state.restore_requests.clone();
         changes.slots.extend(state.restores.changed_keys(&self.seen_progress).cloned());

@@ -365,7 +365,7 @@ impl DataView {
         let is_stack = self.service.stack_name() != self.service.as_str();
         let awaited = self.backups.as_ref()?.restoring.as_ref().filter(|_| self.waits && is_stack)?;
         let mut older = self.list_backups().iter().skip_while(|backup| backup.id != awaited.id).skip(1);
-        older.find(|backup| backup.bytes > 0)
+        older.find(|backup| backup.count_bytes() > 0)
     }
 
     /// True if `latest` is better advice than an id. Once it is chosen and the instance still waits, it is in doubt.

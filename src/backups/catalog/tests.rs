@@ -129,3 +129,40 @@ fn latest_is_refused_after_a_drill_an_empty_start_or_a_partial_list_and_an_id_is
     seen.unread.insert("00000005".to_owned());
     assert_eq!((choose(&seen, "latest"), choose(&seen, "00000002")), (None, Some(2)));
 }
+
+#[test]
+fn a_dump_is_no_backup_and_stays_only_while_a_backup_names_it() {
+    let us = maker("new", 1);
+    let snapshot = |id: &str, tags: String| json!({"id": id, "time": "2027-01-01T02:30:00Z", "tags": Vec::from_iter(tags.split(','))});
+    let database = BackupDatabase { bytes: 900, major: 15 };
+    let backup = |number: u64| {
+        let size = FolderSize { bytes: 7, entries: 2 };
+        let tags =
+            BackupCatalog::empty(us.clone()).build_tags("1.5".parse().unwrap(), size, DataOrigin::default());
+        let dump =
+            DatabaseDump { name: format!("d{number}"), snapshot: None, database, bytes: 100, written_by: 16 };
+        snapshot(
+            &format!("{number:08}"),
+            tags.replace("number=1", &format!("number={number}")) + &dump.build_tags(),
+        )
+    };
+    let dump = |id: &str, name: &str, cluster: &str| snapshot(id, format!("dump={name},dumped-by={cluster}"));
+    let parse =
+        |all: serde_json::Value| BackupCatalog::parse(&all.to_string(), BTreeSet::new(), us.clone()).unwrap();
+
+    let dumps = [
+        dump("d2", "d2", "new"),
+        dump("d3", "d3", "new"),
+        dump("d4", "d4", "new"),
+        dump("d5", "d5", "other"),
+    ];
+    let seen = parse(json!([&dumps[..], &[backup(1), backup(2), backup(3)]].concat()));
+    assert_eq!(Vec::from_iter(seen.own.iter().map(CatalogEntry::lacks_dump)), [false, false, true]);
+    assert_eq!(seen.list_databases(), BTreeMap::from([1, 2, 3].map(|id| (BackupId(id), database))));
+    assert_eq!(seen.count_bytes(), 3 * 107);
+    assert_eq!(seen.list_unused_dumps(&[]), ["d4"]);
+    assert_eq!(seen.list_unused_dumps(&["00000002".to_owned()]), ["d2", "d4"]);
+
+    let slot = "shop.stack/0".parse().unwrap();
+    assert_eq!(parse(json!(dumps)).choose(&slot, BackupPurpose::FirstStart(&|_| false)).unwrap(), None);
+}

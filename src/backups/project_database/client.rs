@@ -57,7 +57,8 @@ fn list_packaged() -> BTreeMap<u32, PathBuf> {
     let mut found = BTreeMap::new();
     for (parent, prefix) in [("/usr/lib/postgresql", ""), ("/usr", "pgsql-")] {
         for entry in std::fs::read_dir(parent).into_iter().flatten().flatten() {
-            let major = entry.file_name().to_str().and_then(|name| name.strip_prefix(prefix)?.parse::<u32>().ok());
+            let major =
+                entry.file_name().to_str().and_then(|name| name.strip_prefix(prefix)?.parse::<u32>().ok());
             let folder = entry.path().join("bin");
             found.extend(major.filter(|_| has_programs(&folder)).map(|major| (major, folder)));
         }
@@ -74,7 +75,8 @@ fn find_on_path() -> Option<(u32, PathBuf)> {
     while run.run.wait_briefly(VERSION_TIMEOUT, None) {}
     run.finish().ok()?;
     let text = String::from_utf8_lossy(run.output()).into_owned();
-    let major = text.split(|it: char| !it.is_ascii_digit()).find(|digits| !digits.is_empty())?.parse().ok()?;
+    let major =
+        text.split(|it: char| !it.is_ascii_digit()).find(|digits| !digits.is_empty())?.parse().ok()?;
     Some((major, folder))
 }
 
@@ -111,7 +113,12 @@ impl PostgresClient {
     }
 
     /// The server lists the session under `application`.
-    pub(super) fn build_login_command(&self, program: &str, login: ClientLogin<'_>, application: &str) -> Command {
+    pub(super) fn build_login_command(
+        &self,
+        program: &str,
+        login: ClientLogin<'_>,
+        application: &str,
+    ) -> Command {
         let ClientLogin { access, database } = login;
         let mut command = self.build_command(program);
         // A bare name with `=` in it would be read as a connection string.
@@ -133,7 +140,11 @@ pub(super) struct ClientRun {
 
 impl ClientRun {
     /// Without a `stdout`, the caller has to keep [`Self::output`] bounded.
-    pub(super) fn start(program: &'static str, command: Command, stdout: Option<OwnedFd>) -> anyhow::Result<Self> {
+    pub(super) fn start(
+        program: &'static str,
+        command: Command,
+        stdout: Option<OwnedFd>,
+    ) -> anyhow::Result<Self> {
         let spawn = |mut command: Command| {
             if let Some(stdout) = stdout {
                 command.stdout(stdout);
@@ -151,7 +162,8 @@ impl ClientRun {
             }
             Ok(command.spawn()?)
         };
-        let run = BlockingRun::start(command, spawn).with_context(|| format!("{program} cannot be started"))?;
+        let run =
+            BlockingRun::start(command, spawn).with_context(|| format!("{program} cannot be started"))?;
         Ok(Self { program, run, is_reaped: false })
     }
 
@@ -208,7 +220,11 @@ fn find_reason(messages: &str) -> Option<String> {
 pub(super) struct SqlSession(ClientRun);
 
 impl SqlSession {
-    pub(super) fn open(client: &PostgresClient, login: ClientLogin<'_>, application: &str) -> anyhow::Result<Self> {
+    pub(super) fn open(
+        client: &PostgresClient,
+        login: ClientLogin<'_>,
+        application: &str,
+    ) -> anyhow::Result<Self> {
         let mut command = client.build_login_command("psql", login, application);
         command.args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1"]);
         command.env("PGCLIENTENCODING", "UTF8").stdin(Stdio::piped());

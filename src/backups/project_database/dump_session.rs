@@ -26,7 +26,8 @@ const WAITER_INTERVAL: Duration = Duration::from_millis(200);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A project may have put functions of its own before those of the catalog.
-const SET_UP: &str = "SET search_path = ''; SET client_min_messages = error; SET jit = off; SELECT to_json(true)";
+const SET_UP: &str =
+    "SET search_path = ''; SET client_min_messages = error; SET jit = off; SELECT to_json(true)";
 /// The transaction gets its snapshot only with its first query.
 const EXPORT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT to_json(pg_export_snapshot())";
 /// The rows of `pg_class` are those of the snapshot, while the function and the cast see the present catalog.

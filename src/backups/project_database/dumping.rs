@@ -11,12 +11,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use quorate_host::cluster_time::cluster_now;
 use quorate_model::ids::{GroupName, SlotId};
 use quorate_model::project_database::ProjectDatabase;
 use quorate_model::project_database::backup::BackupDatabase;
-use quorate_model::project_database::orders::{DatabaseFault, DatabaseOrder, DatabaseRequest, StoredVersion};
+use quorate_model::project_database::orders::{DatabaseOrder, DatabaseRequest, StoredVersion};
 use quorate_model::units::WallMs;
 
 use super::client::PostgresClient;
@@ -74,7 +74,9 @@ impl DatabaseDumping<'_> {
     ) -> anyhow::Result<(StagedBackup, Option<DatabaseDump>)> {
         let Self { node, slot, .. } = *self;
         let state = node.state();
-        let Some((project, database)) = state.find_dumped_database(slot) else { return Ok((stage(None)?, None)) };
+        let Some((project, database)) = state.find_dumped_database(slot) else {
+            return Ok((stage(None)?, None));
+        };
         let failure = || format!("the database {} in {} cannot be dumped", database.name, database.server);
         let (session, mut dump) = self.open_session(project, database).with_context(failure)?;
         let has_ended = AtomicBool::new(false);
@@ -90,7 +92,8 @@ impl DatabaseDumping<'_> {
             let stored = stage(Some(&witness)).and_then(|staged| {
                 let late = "the server has not answered while the project's files were frozen";
                 let stream = witness.stream.take().context(late).with_context(failure)?;
-                dump.bytes = self.store_stream(&dump, &stream, staged.moment.from, &|| !server.is_finished())?;
+                dump.bytes =
+                    self.store_stream(&dump, &stream, staged.moment.from, &|| !server.is_finished())?;
                 Ok(staged)
             });
             has_ended.store(true, Ordering::SeqCst);
@@ -103,21 +106,29 @@ impl DatabaseDumping<'_> {
     }
 
     /// Also describes the dump, apart from its length.
-    fn open_session(&self, project: &GroupName, database: &ProjectDatabase) -> anyhow::Result<(DumpSession, DatabaseDump)> {
+    fn open_session(
+        &self,
+        project: &GroupName,
+        database: &ProjectDatabase,
+    ) -> anyhow::Result<(DumpSession, DatabaseDump)> {
         let node = self.node;
         let tools = node.database_tools().context("this node reaches no databases")?;
-        let request = DatabaseRequest { project: project.clone(), name: database.name.clone(), order: DatabaseOrder::Inspect };
+        let request = DatabaseRequest {
+            project: project.clone(),
+            name: database.name.clone(),
+            order: DatabaseOrder::Inspect,
+        };
         let inspect = || match tools.order_database(&database.server, &request) {
-            Ok(facts) => Ok((facts.major, facts.live.context("the server does not have it")?)),
-            Err(DatabaseFault::Unreachable(why)) => bail!("the server is down or cannot be reached ({why})"),
-            Err(fault) => bail!("{fault:?}"),
+            Ok(facts) => facts.live.map(|live| (facts.major, live)).context("the server does not have it"),
+            Err(fault) => Err(anyhow!("{}", fault.explain(&database.server, &database.name))),
         };
         let (major, _) = inspect()?;
         let client = PostgresClient::find(node.name(), major, 0)?;
         let written_by = client.major;
         let now = cluster_now().0;
         let check = || if node.is_stopping() { Err(BackupEnded.into()) } else { Ok(()) };
-        let session = DumpSession::open(client, tools.find_database_access(project)?, (now, self.on_waiter), &check)?;
+        let session =
+            DumpSession::open(client, tools.find_database_access(project)?, (now, self.on_waiter), &check)?;
         // An exchange ends all sessions, so this version is the one that the session has for as long as it lasts.
         let (_, live) = inspect()?;
         self.check_version(project, &live)?;
@@ -144,7 +155,8 @@ impl DatabaseDumping<'_> {
         let tags = StoredDump::build_tags(&dump.name, self.catalog.own_cluster());
         // With the earlier date, plain `restic restore latest` takes the files.
         let time = format_snapshot_time(WallMs(at.0.saturating_sub(1_000)));
-        let mut arguments = vec!["backup", "--quiet", "--json", "--force", "--stdin", "--stdin-filename", DUMP_FILE];
+        let mut arguments =
+            vec!["backup", "--quiet", "--json", "--force", "--stdin", "--stdin-filename", DUMP_FILE];
         arguments.extend(["--host", "quorate-database", "--tag", &tags, "--time", &time]);
         restic.mark_upload();
         // Values that the server has compressed make a dump larger than its database.

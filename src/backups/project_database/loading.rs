@@ -30,8 +30,14 @@ const PIPE_BYTES: usize = 1 << 20;
 /// The kinds of entries that need a superuser, as `pg_restore --list` begins them.
 const SUPERUSER_ENTRIES: [&str; 4] =
     ["COMMENT - EXTENSION ", "COMMENT - SCHEMA public ", "EVENT TRIGGER - ", "COMMENT - EVENT TRIGGER "];
-const OMISSIONS: [&str; 6] =
-    ["--no-owner", "--no-acl", "--no-tablespaces", "--no-security-labels", "--no-publications", "--no-subscriptions"];
+const OMISSIONS: [&str; 6] = [
+    "--no-owner",
+    "--no-acl",
+    "--no-tablespaces",
+    "--no-security-labels",
+    "--no-publications",
+    "--no-subscriptions",
+];
 
 /// The database that gets a dump.
 pub(crate) struct LoadTarget<'a> {
@@ -83,7 +89,11 @@ pub(crate) fn load_dump(
     // Without statistics, the first queries after the restore could take minutes.
     let check = || require_wanted(restic);
     SqlSession::open(&client, login, APPLICATION)?
-        .ask::<bool>("SET client_min_messages = error; ANALYZE; SELECT pg_catalog.to_json(true)", Duration::MAX, &check)
+        .ask::<bool>(
+            "SET client_min_messages = error; ANALYZE; SELECT pg_catalog.to_json(true)",
+            Duration::MAX,
+            &check,
+        )
         .context("the loaded database cannot be analyzed")
         .map(drop)
 }
@@ -131,7 +141,8 @@ fn feed_dump(restic: &Restic<'_>, dump: &DatabaseDump, mut command: Command) -> 
     };
     let is_wanted = || is_reading(Duration::ZERO) && (restic.caller.is_wanted)();
     let path = format!("/{DUMP_FILE}");
-    let source = restic.build_command(&["dump", "--quiet", "--no-lock", require_snapshot(dump)?, &path], &restic.cache);
+    let source = restic
+        .build_command(&["dump", "--quiet", "--no-lock", require_snapshot(dump)?, &path], &restic.cache);
     let caller = ResticCaller { is_wanted: &is_wanted, ..restic.caller };
     let output = run_into(source, writer.into(), transfer_time(dump.bytes), caller);
     // If the reader has left, restic was killed or has died of a broken pipe, and the reader knows the reason.

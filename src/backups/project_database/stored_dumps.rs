@@ -38,7 +38,9 @@ impl DatabaseDump {
     /// The text to append to the tags of the backup.
     pub(crate) fn build_tags(&self) -> String {
         let Self { name, database: BackupDatabase { bytes: on_server, major }, bytes, written_by, .. } = self;
-        format!(",database={name},database-bytes={on_server},postgres={major},dump-bytes={bytes},pg-dump={written_by}")
+        format!(
+            ",database={name},database-bytes={on_server},postgres={major},dump-bytes={bytes},pg-dump={written_by}"
+        )
     }
 
     /// Reads the tags of a backup. A damaged number must not make it pass for one without a database.

@@ -119,10 +119,11 @@ pub(crate) async fn serve_copy(
         }
         prune_indexes(&context, &id.slot, 1);
         let mut fingerprint = CopyFingerprint::default();
-        let sent = send_copy(&context, &id, CopyPurpose::Standby, format, &mut copy, (&[], None), |_, piece| {
-            fingerprint.add_piece(&piece);
-            send(Ok(StandbyAnswer::Piece(piece)))
-        });
+        let sent =
+            send_copy(&context, &id, CopyPurpose::Standby, format, &mut copy, (&[], None), |_, piece| {
+                fingerprint.add_piece(&piece);
+                send(Ok(StandbyAnswer::Piece(piece)))
+            });
         if let Some(kept) = copy.kept.take() {
             fingerprint = CopyFingerprint(Some(kept.fingerprint()));
             keep_index(&context, &id, kept);

@@ -76,7 +76,11 @@ pub(crate) fn pick_backup(app: &mut App) {
             PickerChoice {
                 name: app.clock.date_time(backup.moment().round_end()),
                 level: Severity::Notice,
-                text: format!("{age:>6} old {:>9}  {}{owner}{origin}", format_bytes(backup.bytes), backup.id),
+                text: format!(
+                    "{age:>6} old {:>9}  {}{owner}{origin}",
+                    format_bytes(backup.count_bytes()),
+                    backup.id
+                ),
                 action: PickedAction::Restore(data.instance.clone(), backup.clone()),
             }
         }));

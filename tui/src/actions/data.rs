@@ -76,7 +76,8 @@ fn list_decisions(app: &App, data: &DataView) -> Vec<DataDecision> {
         } else {
             (WantedBackup::Id(backup.id), "")
         };
-        let (time, size) = (app.clock.date_time(backup.moment().round_end()), format_bytes(backup.bytes));
+        let (time, size) =
+            (app.clock.date_time(backup.moment().round_end()), format_bytes(backup.count_bytes()));
         let label = format!("backup of {time} ({size}{origin}){newer}");
         let what = format!("start {instance} on the {label}");
         DataDecision {

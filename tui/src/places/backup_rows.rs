@@ -95,8 +95,9 @@ fn build_data_row(
         backups.describe_problem(view.at).map(|problem| format!("the backup {problem}")),
         describe_work(backups).or_else(|| backups.explain_failed_restore(name)),
         missing,
+        items.iter().find_map(|item| describe_database(item)),
     ];
-    let short_note = short_note.filter(|_| notes.iter().flatten().count() == 1);
+    let short_note = short_note.filter(|_| notes[..3].iter().flatten().count() == 1);
     let cells = BackupCells {
         name: name.to_owned(),
         newest: backups.backups.iter().find(|backup| backup.other_cluster.is_none()).map(|backup| backup.at),
@@ -108,6 +109,14 @@ fn build_data_row(
         .warn_if(gap.is_some() || backups.describe_trouble(view.at).is_some())
 }
 
+/// Returns `None` unless this is a project's database that a backup has.
+fn describe_database(item: &DataItem) -> Option<String> {
+    item.server.as_ref().filter(|_| item.data.backup.status == CoverStatus::Covered)?;
+    let nodes = Vec::from_iter(item.standby_nodes.iter().map(|node| node.as_str())).join(", ");
+    let replicas = if nodes.is_empty() { String::new() } else { format!(", replicated to {nodes}") };
+    Some(format!("with {}{replicas}", item.locate()))
+}
+
 fn describe_work(backups: &DataBackupsView) -> Option<String> {
     if backups.restore_failure.is_some() {
         return None;
@@ -115,7 +124,8 @@ fn describe_work(backups: &DataBackupsView) -> Option<String> {
     if backups.checks_restore || backups.restoring.is_some() {
         return backups.restore_progress.clone().or_else(|| Some("a restore is in progress".to_owned()));
     }
-    backups.is_requested.then(|| "a backup is requested".to_owned())
+    let wait = backups.explain_wait().map(|wait| format!(", and {wait}")).unwrap_or_default();
+    backups.is_requested.then(|| format!("a backup is requested{wait}"))
 }
 
 fn build_cluster_rows(view: &ClusterView) -> Vec<PlaceRow> {

@@ -26,7 +26,30 @@ pub(crate) fn list_declared_data(state: &State, service: &ServiceRecord) -> Vec<
         None => list_state_parts(state, service),
     };
     all.extend(list_outside_mounts(state, service));
+    all.extend(declare_project_database(state, service));
     all
+}
+
+/// It is in the backups of its stack, and its standbys are the replicas of its server.
+fn declare_project_database(state: &State, owner: &ServiceRecord) -> Option<DeclaredData> {
+    let database = owner.spec.project_database.as_deref()?;
+    let server = &database.server;
+    let standby = match state.services.get(server) {
+        Some(record) => plan_standby(state, &record.spec),
+        None => DataCover::because(CoverStatus::Absent, &format!("its server {server} is not deployed")),
+    };
+    let has_it = |spec: &ServiceSpec| {
+        spec.project_database
+            .as_ref()
+            .is_some_and(|then| then.server == *server && then.name == database.name)
+    };
+    Some(DeclaredData {
+        kind: DataKind::ProjectDatabase,
+        name: database.name.to_string(),
+        standby,
+        backup: plan_backup(state, &owner.spec),
+        included_at: find_inclusion(owner, has_it),
+    })
 }
 
 /// The time of the deploy after the last one that did not include some data.

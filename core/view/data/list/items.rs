@@ -31,6 +31,9 @@ pub struct DataItem {
     pub backup_at: Option<WallMs>,
     /// The repository with that backup.
     pub repository: Option<String>,
+    /// The PostgreSQL that has a project's database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server: Option<ServiceName>,
 }
 
 /// The best that is left of some data once hosts are lost for good.
@@ -54,13 +57,18 @@ impl DataItem {
         format!("{} of {}", self.data.describe(), self.name_owner())
     }
 
+    /// Such as `the volume photos`, or `the database shop in db`.
+    pub fn locate(&self) -> String {
+        self.data.describe() + &self.server.as_ref().map(|server| format!(" in {server}")).unwrap_or_default()
+    }
+
     /// Returns `None` if the data are not written on any of these nodes.
     pub fn find_remains(&self, lost: &[NodeId]) -> Option<DataRemains> {
         if !self.nodes.iter().any(|node| lost.contains(node)) {
             return None;
         }
         // A database without a primary has its data on all its members.
-        let members = self.nodes.iter().filter(|_| self.data.kind == DataKind::Database);
+        let members = self.nodes.iter().filter(|_| self.data.is_replicated());
         if self.standby_nodes.iter().chain(members).any(|node| !lost.contains(node)) {
             return Some(DataRemains::Standby);
         }
@@ -113,6 +121,10 @@ impl ClusterView {
         let rows: Vec<&DataView> = own.map(|(_, row)| &**row).collect();
         let mut items = Vec::new();
         for data in declared {
+            if data.kind == DataKind::ProjectDatabase {
+                items.push(self.build_database_item(spec, data, &rows));
+                continue;
+            }
             if rows.len() < 2 || data.is_outside() || data.kind == DataKind::Database {
                 items.push(build_item(spec, service, data, &rows));
                 continue;
@@ -125,6 +137,33 @@ impl ClusterView {
             }
         }
         items
+    }
+
+    /// A project's database lies where its server's data do, and is in the backups of the stack with these `rows`.
+    fn build_database_item(&self, spec: &ServiceSpec, data: &DeclaredData, rows: &[&DataView]) -> DataItem {
+        let server = spec.project_database.as_ref().map(|database| &database.server);
+        let members = Vec::from_iter(server.into_iter().flat_map(|server| self.data_of(server)));
+        let mut item = DataItem {
+            service: spec.name.clone(),
+            instance: None,
+            data: data.clone(),
+            nodes: Vec::from_iter(BTreeSet::from_iter(members.iter().filter_map(|row| row.node.clone()))),
+            standby_nodes: Vec::new(),
+            backup_at: None,
+            repository: None,
+            server: server.cloned(),
+        };
+        if data.standby.status == CoverStatus::Planned {
+            add_standbys(
+                &mut item,
+                server.and_then(|server| self.services.get(server)).map(AsRef::as_ref),
+                &members,
+            );
+        }
+        if data.backup.status == CoverStatus::Planned {
+            add_backup(&mut item, rows);
+        }
+        item
     }
 }
 
@@ -148,6 +187,7 @@ fn build_item(
         standby_nodes: Vec::new(),
         backup_at: None,
         repository: None,
+        server: None,
     };
     if data.standby.status == CoverStatus::Planned {
         add_standbys(&mut item, service, rows);
@@ -172,11 +212,7 @@ fn add_standbys(item: &mut DataItem, service: Option<&ServiceView>, rows: &[&Dat
     item.standby_nodes.extend(sound.map(|copy| copy.node.clone()));
     let trouble = rows.iter().find_map(|row| row.standby_trouble.clone());
     if item.standby_nodes.is_empty() {
-        let usual = if item.data.kind == DataKind::Database {
-            "no replica is ready"
-        } else {
-            "no copy is complete yet"
-        };
+        let usual = if item.data.is_replicated() { "no replica is ready" } else { "no copy is complete yet" };
         item.data.standby.reason = trouble.or_else(|| Some(usual.to_owned()));
     } else {
         item.data.standby = DataCover { status: CoverStatus::Covered, reason: trouble, remedy: None };
@@ -187,7 +223,9 @@ fn add_backup(item: &mut DataItem, rows: &[&DataView]) {
     let known = rows.iter().find_map(|row| row.backups.as_ref());
     let newest = known.and_then(DataBackupsView::find_newest_time);
     item.repository = known.map(|known| known.repository.clone());
-    item.backup_at = newest.filter(|at| Some(*at) >= item.data.included_at);
+    let lacks_database = item.data.kind == DataKind::ProjectDatabase
+        && known.and_then(DataBackupsView::find_newest).is_some_and(|backup| backup.database.is_none());
+    item.backup_at = newest.filter(|at| Some(*at) >= item.data.included_at && !lacks_database);
     let cover = &mut item.data.backup;
     cover.reason =
         known.and_then(|known| known.failure.as_ref()).map(|why| format!("the latest backup failed: {why}"));

@@ -9,7 +9,7 @@ use crate::wording::words::words;
 words! {
     DataKind {
         StateFolder = "state_folder", Database = "database", Volume = "volume", ImageVolume = "image_volume",
-        ExternalVolume = "external_volume", HostPath = "host_path",
+        ExternalVolume = "external_volume", HostPath = "host_path", ProjectDatabase = "project_database",
     }
 }
 
@@ -71,10 +71,10 @@ impl DataCover {
 /// Data of a service, with the protection that the files and the settings give them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DeclaredData {
-    /// `state_folder`, `database`, `volume`, `image_volume`, `external_volume` or `host_path`.
+    /// `state_folder`, `database`, `volume`, `image_volume`, `external_volume`, `host_path` or `project_database`.
     #[schemars(with = "String")]
     pub kind: DataKind,
-    /// The name of the folder or the volume, or the path on the host.
+    /// The name of the folder, the volume or the database, or the path on the host.
     pub name: String,
     /// Standby copies, or the replicas of a database.
     pub standby: DataCover,
@@ -91,12 +91,18 @@ impl DeclaredData {
         matches!(self.kind, DataKind::HostPath | DataKind::ExternalVolume)
     }
 
+    /// True if the standbys of the data are the replicas of a database server.
+    pub(crate) fn is_replicated(&self) -> bool {
+        matches!(self.kind, DataKind::Database | DataKind::ProjectDatabase)
+    }
+
     /// Such as `the volume photos`.
     pub fn describe(&self) -> String {
         let name = &self.name;
         match self.kind {
             DataKind::StateFolder => "the state folder".to_owned(),
             DataKind::Database => "the database".to_owned(),
+            DataKind::ProjectDatabase => format!("the database {name}"),
             DataKind::Volume | DataKind::ImageVolume => format!("the volume {name}"),
             DataKind::ExternalVolume => format!("the external volume {name}"),
             DataKind::HostPath | DataKind::Other(_) => name.clone(),

@@ -30,9 +30,14 @@ impl DataListTracker {
         let services = std::mem::replace(&mut self.seen_services, state.services.clone());
         let stacks = std::mem::replace(&mut self.seen_stacks, state.stacks.clone());
         let mut changed: BTreeSet<ServiceName> = state.stacks.changed_keys(&stacks).cloned().collect();
+        let mut has_server_changed = false;
         for name in state.services.changed_keys(&services) {
             let both = [services.get(name), state.services.get(name)].into_iter().flatten();
+            has_server_changed |= both.clone().any(|service| service.spec.database.is_some());
             changed.extend(both.filter_map(|service| service.spec.stack_owner()).chain([name]).cloned());
+        }
+        if has_server_changed {
+            changed.extend(state.stacks.keys().cloned());
         }
         let backup = &state.cluster_backup;
         let settings = (backup.repository.clone(), backup.schedule.clone(), backup.read_only);
