@@ -42,6 +42,7 @@ page   cockpit         -            quorate bench cockpit --time 10s
 page   history         -            quorate bench history
 page   idle            etcd         quorate bench idle --time 20s --peer etcd
 page   patroni         -            tests/long.sh patroni 3
+page   database        -            tests/long.sh large-database
 extra  placement       -            quorate bench cluster --instances 500 --time 0s
 extra  cluster         -            quorate bench cluster
 extra  idle-instances  -            quorate bench idle --time 20s --instances 100

@@ -61,7 +61,7 @@ const REPORTED_FAILURES: u32 = 2;
 /// never get a backup.
 const MAX_INTERRUPTIONS: u32 = 3;
 /// The delay after the first of those times. It doubles, so that a series of migrations can end.
-const FIRST_INTERRUPTION_DELAY: Millis = Millis(5_000);
+const FIRST_INTERRUPTION_DELAY: Millis = Millis(2_000);
 pub(crate) const MAX_FAILURE_CHARS: usize = 600;
 
 /// The attempts at a backup that is due.

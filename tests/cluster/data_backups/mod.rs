@@ -7,6 +7,7 @@ mod in_place;
 mod long;
 mod own_folders;
 mod owned_database;
+mod project_database;
 pub mod rebuild;
 mod releases;
 mod restores;
