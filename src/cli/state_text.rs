@@ -7,7 +7,7 @@ use quorate_view::{
     list_ways_out,
 };
 
-use crate::backup_notes::locate_replaced_folders;
+use crate::backup_notes::{locate_database, locate_replaced_folders};
 use crate::backups::list_instance_backups;
 use crate::state_database::{describe_way_back, list_database_choices};
 use crate::state_steps::describe_mismatches;
@@ -92,6 +92,7 @@ pub(super) fn instance_text(view: &ClusterView, data: &DataView) -> String {
     let mut text: String = lines
         .chain(progress)
         .chain(freeze)
+        .chain(locate_database(view, data))
         .chain(locate_replaced_folders(view, data))
         .map(|line| quorate_model::text::clean_line(&line) + "\n")
         .collect();

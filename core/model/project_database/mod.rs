@@ -4,8 +4,8 @@
 //! Its files stay with the server, which replicates them. [`orders`] has what the cluster asks of that server.
 
 pub mod access;
-pub mod faults;
 pub mod backup;
+pub mod faults;
 pub mod orders;
 pub mod roles;
 pub mod variables;

@@ -137,8 +137,12 @@ impl DatabaseDumping<'_> {
         Ok((session, DatabaseDump { name, snapshot: None, database, bytes: 0, written_by }))
     }
 
-    fn check_version(&self, _project: &GroupName, live: &StoredVersion) -> anyhow::Result<()> {
-        ensure!(live.is_whole, "it is being restored");
+    fn check_version(&self, project: &GroupName, live: &StoredVersion) -> anyhow::Result<()> {
+        let settled = self.node.state().find_settled_database_version(project);
+        ensure!(
+            settled == Some(live.version),
+            "it is being restored, and does not belong to the present files"
+        );
         Ok(())
     }
 

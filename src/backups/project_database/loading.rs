@@ -63,11 +63,6 @@ pub(crate) fn check_loadable(node: &dyn BackupNode, dump: &DatabaseDump, major: 
     find_client(node, dump, major).map(drop)
 }
 
-/// Has restic fetch and authenticate the dump, without storing it.
-pub(crate) fn read_dump(restic: &Restic<'_>, dump: &DatabaseDump) -> anyhow::Result<()> {
-    restic.read_path(require_snapshot(dump)?, &format!("/{DUMP_FILE}"), dump.bytes)
-}
-
 /// Stops at the first error, or once restic's caller no longer wants it. The database then has a part of the dump.
 pub(crate) fn load_dump(
     node: &dyn BackupNode,
