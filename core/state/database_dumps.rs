@@ -49,6 +49,6 @@ impl State {
     fn is_releasing(&self, project: &GroupName) -> bool {
         let release = self.candidates.get(project).and_then(|it| self.find_release(project, it.number));
         let is_running = release.is_some_and(|release| release.fate == ReleaseFate::Running);
-        is_running || self.find_running_step(project).is_some()
+        (is_running && !self.awaits_release_backup(project)) || self.find_running_step(project).is_some()
     }
 }

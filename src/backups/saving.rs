@@ -203,10 +203,7 @@ fn start_due_backups(node: &Arc<dyn BackupNode>, table: &Arc<AttemptTable>) {
             retry_at: now,
             tried_with: tried_with.clone(),
         });
-        let is_starting = now < attempts.due_since + START_PATIENCE
-            && !state.has_generation_ended(slot, id.token)
-            && !state.is_database(&slot.service)
-            && !node.is_healthy(slot);
+        let is_starting = now < attempts.due_since + START_PATIENCE && is_starting(&**node, &state, &id);
         let may_try = attempts.retry_at <= now || attempts.tried_with != tried_with;
         let has_to_wait = is_starting || state.is_dump_held_back(slot);
         if attempts.is_running || has_to_wait || !may_try || running >= MAX_RUNNING {
@@ -218,6 +215,20 @@ fn start_due_backups(node: &Arc<dyn BackupNode>, table: &Arc<AttemptTable>) {
         let (node, table) = (node.clone(), table.clone());
         spawn_blocking(move || attempt_backup(&*node, &table, &id, &policy));
     }
+}
+
+/// True if the instance may have yet to create its files, or the project's database is being set up.
+fn is_starting(node: &dyn BackupNode, state: &State, id: &InstanceId) -> bool {
+    let slot = &id.slot;
+    let database =
+        state.find_dumped_database(slot).and_then(|(project, _)| state.project_databases.get(project));
+    // The services that a release adds cannot become healthy before its backup.
+    let is_for_release = state.find_slot_project(slot).is_some_and(|it| state.awaits_release_backup(it));
+    let is_ready = is_for_release
+        || state.has_generation_ended(slot, id.token)
+        || state.is_database(&slot.service)
+        || node.is_healthy(slot);
+    !is_ready || database.is_some_and(|record| !record.is_usable())
 }
 
 fn attempt_backup(node: &dyn BackupNode, table: &AttemptTable, id: &InstanceId, policy: &DataBackupPolicy) {

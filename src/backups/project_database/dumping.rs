@@ -79,10 +79,14 @@ impl DatabaseDumping<'_> {
         };
         let failure = || format!("the database {} in {} cannot be dumped", database.name, database.server);
         let (session, mut dump) = self.open_session(project, database).with_context(failure)?;
+        let request = state.backup_requests.get(slot);
         let has_ended = AtomicBool::new(false);
         let check = || {
             ensure!(!has_ended.load(Ordering::SeqCst) && !node.is_stopping(), BackupEnded);
-            ensure!(!node.state().is_dump_held_back(slot), DumpInterruption::Release);
+            let now = node.state();
+            // A backup from before the request of a release is of no use to it, and would only delay it.
+            let is_too_old = now.awaits_release_backup(project) && now.backup_requests.get(slot) != request;
+            ensure!(!now.is_dump_held_back(slot) && !is_too_old, DumpInterruption::Release);
             Ok(())
         };
         let (requests, received) = channel();

@@ -128,7 +128,7 @@ impl Shop {
         await_some("a dump waits for a lock", || {
             let found = self.sql(BLOCKED_DUMPS);
             if found.is_empty() || found == earlier {
-                Err(self.cluster.run_typed("backups").1)
+                Err(self.cluster.expect_text("backups", ""))
             } else {
                 Ok(found)
             }
