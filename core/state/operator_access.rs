@@ -203,7 +203,18 @@ impl OperatorCheck<'_> {
             return Ok(());
         }
         let fellows = self.state.services.values().filter(|other| other.spec.group.as_ref() == Some(project));
-        fellows.map(|other| &other.spec.name).try_for_each(|name| self.check_released(name))
+        let fellows = Vec::from_iter(fellows.map(|other| &other.spec));
+        // An admin's `shared_with` may name a project that is not deployed yet, and anybody could take that name.
+        if let Some(lender) = spec.uses_database.as_ref().filter(|used| *used != project)
+            && fellows.iter().all(|other| other.uses_database != spec.uses_database)
+            && let Ok(owner) = ServiceName::of_stack(lender.as_str())
+        {
+            self.check_released(&owner).map_err(|denial| OperatorDenial {
+                because: format!("{project} asks for the database of {lender}, and {}", denial.because),
+                remedy: "an admin has to deploy the first release with this x-quorate.database",
+            })?;
+        }
+        fellows.into_iter().try_for_each(|other| self.check_released(&other.name))
     }
 
     fn check_database_action(

@@ -209,3 +209,56 @@ fn an_admins_variables_are_reserved_before_their_project_is_deployed() {
     cluster.ok(delete.clone());
     assert!(cluster.state.reserved_variables.is_empty());
 }
+
+#[test]
+fn an_operator_releases_a_project_with_a_database_but_reaches_no_other() {
+    let describe = |project: &str, user: &str| {
+        format!(
+            "name: {project}.stack\nstack: {{services: [{project}-web]}}\nproject_database: {{server: db, name: {project}}}\n---\n\
+             name: {project}-web\ngroup: {project}\nexecutor: docker\nneeds: {project}.stack\n\
+             placement: {{with: {project}.stack}}\nuses_database: {project}\n\
+             spec: {{image: one, user: '{user}', volumes_in: {project}.stack}}"
+        )
+    };
+    let deploy_all = |cluster: &Cluster, text: &str, is_admin: bool| {
+        let mut specs = parse_services(text, &SpecDefaults::default()).unwrap();
+        for spec in &mut specs {
+            cluster.state.mark_restricted(spec, is_admin);
+        }
+        Command::DeployServices { specs: specs.into_iter().map(Arc::new).collect() }
+    };
+    let mut cluster = Cluster::of(&["n1"]);
+    cluster.state.level = FeatureLevel::V0_14;
+    let mut facts = facts("n1");
+    facts.operator_rules =
+        config::parse("node_id: n1\noperators: {users: ['7'], executors: [docker]}").unwrap().operators;
+    cluster.ok(Command::UpdateNode(facts));
+    cluster.ok(put("vault"));
+    cluster.ok(deploy(&cluster, "name: db\ndatabase: {kind: postgres, password: vault}", true));
+    let shop = describe("shop", "7:7");
+    cluster.ok(deploy_all(&cluster, &shop, true));
+    cluster.ok(deploy_all(
+        &cluster,
+        &describe("bank", "0:0").replace("name: bank}", "name: bank, shared_with: [audit]}"),
+        true,
+    ));
+    let reader = |project: &str| {
+        format!(
+            "name: reader\ngroup: {project}\nexecutor: docker\nuses_database: {project}\nspec: {{image: a, user: '7:7'}}"
+        )
+    };
+    for (text, is_allowed) in [
+        (shop.replace("one", "two"), true),
+        (reader("shop"), true),
+        (reader("bank"), false),
+        (reader("bank").replace("group: bank", "group: audit"), false),
+        (shop.replace("uses_database: shop", "uses_database: bank"), false),
+        (shop.replace("name: shop}", "name: other, adopt: true}"), false),
+        (shop.replace("name: shop}", "name: shop, extensions: [dblink]}"), false),
+        (shop.replace("name: shop}", "name: shop, shared_with: [blog]}"), false),
+        (describe("blog", "7:7"), false),
+    ] {
+        let judged = cluster.state.check_operator_command(&deploy_all(&cluster, &text, false));
+        assert_eq!(judged.is_ok(), is_allowed, "{text}\n{judged:?}");
+    }
+}

@@ -48,7 +48,8 @@ pub(crate) async fn separate_earlier_values(client: &mut ApiClient) -> Result<Ve
         return Ok(Vec::new());
     }
     let node = fetched.asked_node().to_string();
-    let deployed = Vec::from_iter(fetched.view.list_specs().filter(|spec| spec.group.is_some()).cloned());
+    let specs = fetched.view.list_specs().filter(|spec| spec.group.is_some() || spec.database.is_some());
+    let deployed = Vec::from_iter(specs.cloned());
     let containers = deployed.iter().filter(|spec| matches!(spec.workload, Workload::Container(_)));
     let mut notes = Vec::new();
     for project in BTreeSet::from_iter(containers.filter_map(|spec| spec.group.as_ref())) {
