@@ -45,6 +45,11 @@ impl State {
         if self.has_only_database(service) {
             return MaxLoss::All;
         }
+        self.stated_max_loss_of(service)
+    }
+
+    /// The value of the file or the cluster, which is the one to show.
+    pub fn stated_max_loss_of(&self, service: &ServiceName) -> MaxLoss {
         self.services.get(service).and_then(|record| record.spec.own_max_loss()).unwrap_or(self.max_loss)
     }
 

@@ -20,9 +20,7 @@ impl State {
                 && record.former_folders.is_empty()
                 && !record.is_converting
         };
-        spec.project_database.is_some()
-            && spec.state.standby.is_none()
-            && spec.stack.as_ref().is_some_and(|stack| stack.volumes.is_empty() && stack.folders.is_empty())
+        spec.declares_only_database()
             && self.stacks.get(owner).is_some_and(is_empty)
             && self.data_home(&owner.first_slot()).is_some()
     }

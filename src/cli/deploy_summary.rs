@@ -426,17 +426,10 @@ impl DeployedStack<'_> {
         if let Some(spec) = specs.clone().find(|spec| is_pinned(spec)) {
             return vec![format!("{} may run on only one node, and will not fail over.", spec.name)];
         }
-        let may_have_only_database = |spec: &ServiceSpec| {
-            spec.project_database.is_some()
-                && spec
-                    .stack
-                    .as_ref()
-                    .is_some_and(|stack| stack.volumes.is_empty() && stack.folders.is_empty())
-        };
         let would_wait = |spec: &&ServiceSpec| {
             spec.state.dir.is_some()
                 && !spec.has_primary()
-                && !may_have_only_database(spec)
+                && !spec.declares_only_database()
                 && spec.state.standby.is_none()
                 && spec.own_max_loss().or(self.view.cluster.max_loss) == Some(MaxLoss::Nothing)
         };

@@ -27,6 +27,15 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("uses_database", "name", "none", "uses_database: shop", "For a container: the project whose database it uses. It gets DATABASE_URL, and ${DATABASE_HOST} and the other parts are inserted into its texts").rank_last(),
 ];
 
+impl ServiceSpec {
+    /// True for a stack whose file has a database, and neither files nor copies of them. An image may still bring a `VOLUME`.
+    pub fn declares_only_database(&self) -> bool {
+        self.project_database.is_some()
+            && self.state.standby.is_none()
+            && self.stack.as_ref().is_some_and(|stack| stack.volumes.is_empty() && stack.folders.is_empty())
+    }
+}
+
 /// Reads the keys of a stack's owner.
 pub(super) fn add_owner_keys(map: &Fields<'_>, mut spec: ServiceSpec) -> Option<ServiceSpec> {
     if let Some(field) = map.get("before_release") {

@@ -243,8 +243,10 @@ impl DataRowTracker {
             service: slot.service.clone(),
             step_mismatches: Vec::new(),
             node: node.cloned(),
-            max_loss: limit
-                .map_or_else(|| state.max_loss_of(&slot.service).to_string(), |limit| limit.to_string()),
+            max_loss: limit.map_or_else(
+                || state.stated_max_loss_of(&slot.service).to_string(),
+                |limit| limit.to_string(),
+            ),
             waits: wait_reason.is_some(),
             wait_reason,
             choice: choice.or(requested),

@@ -76,6 +76,9 @@ fn render_answer(app: &App, subject: &RowSubject, width: usize, is_brief: bool) 
 /// Says where a blocked subject's data are, and whether it would start without them once there is evidence.
 fn describe_blocked_data(app: &App, subject: &RowSubject) -> Option<String> {
     let spec = &app.service_under(subject).filter(|service| service.spec.state.dir.is_some())?.spec;
+    if spec.declares_only_database() && list_data(app, subject).iter().all(|data| data.volumes.is_empty()) {
+        return None;
+    }
     let max_loss = spec.own_max_loss().or(app.view.as_ref()?.cluster.max_loss);
     let is_chosen = list_data(app, subject).iter().any(|data| data.choice.is_some());
     let waits = max_loss == Some(MaxLoss::Nothing) && !is_chosen;
