@@ -289,6 +289,14 @@ fn the_examples_of_the_keys_are_taken() {
             one(&format!("{RUN}labels: {{host: a.example}}\n{}", doc.example));
             continue;
         }
+        if ["project_database", "before_release"].contains(&doc.name()) {
+            one(&format!("name: shop.stack\nstack: {{}}\n{}", doc.example));
+            continue;
+        }
+        if doc.name() == "uses_database" {
+            one(&format!("name: a\nexecutor: docker\nspec: {{image: a}}\n{}", doc.example));
+            continue;
+        }
         if doc.name() == "stack" {
             one(&format!("name: shop.stack\n{}", doc.example));
             continue;

@@ -234,7 +234,10 @@ fn an_operator_releases_a_project_with_a_database_but_reaches_no_other() {
         config::parse("node_id: n1\noperators: {users: ['7'], executors: [docker]}").unwrap().operators;
     cluster.ok(Command::UpdateNode(facts));
     cluster.ok(put("vault"));
-    cluster.ok(deploy(&cluster, "name: db\ndatabase: {kind: postgres, password: vault}", true));
+    let server = "name: db\ndatabase: {kind: postgres, password: vault}";
+    let mut server = parse_service(server, &SpecDefaults::default()).unwrap();
+    server.assets.configs.iter_mut().for_each(|config| config.version = 1);
+    cluster.ok(Command::Deploy { spec: Arc::new(server) });
     let shop = describe("shop", "7:7");
     cluster.ok(deploy_all(&cluster, &shop, true));
     cluster.ok(deploy_all(
