@@ -61,7 +61,8 @@ impl State {
     /// The backup from just before the release that followed this one, or else the newest that fits.
     pub fn find_fitting_backup(&self, project: &GroupName, number: u64) -> Option<FittingBackup> {
         let slot = self.find_project_slot(project)?;
-        let listed = self.list_dated_backups(&slot);
+        let mut listed = self.list_dated_backups(&slot);
+        listed.retain(|(backup, _)| !self.lacks_database(&slot, backup.id));
         let mut taken = self.release_backups_of(project).filter(|(_, it, _)| it.of_release == Some(number));
         let taken = taken.find_map(|(later, _, id)| {
             let (_, moment) = listed.iter().find(|(backup, _)| backup.id == id)?;
@@ -144,6 +145,11 @@ impl State {
                 return Err(refuse(because.to_owned(), see()));
             }
         };
+        if matches!(source, StepSource::Backup(WantedBackup::Id(id)) if self.lacks_database(slot, id)) {
+            let because =
+                format!("that backup has no database, so its release would not fit the database of {name}");
+            return Err(refuse(because, see()));
+        }
         let release = self.find_release_of_data(slot, &source).ok_or_else(|| {
             refuse(
                 format!("no release of {project} that can still be deployed is known to fit those data"),

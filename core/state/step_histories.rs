@@ -177,6 +177,12 @@ impl DataSteps<'_> {
         self.complete_history(recorded.unwrap_or_default(), |_| true)
     }
 
+    /// The history that the data had just before this time.
+    pub(crate) fn find_history_before(&self, time: WallMs) -> StepHistory {
+        let period = self.periods().iter().take_while(|period| period.since < time).last();
+        self.read_period(period, |known| known.run.ended_at < time)
+    }
+
     /// The history for the tags of a backup whose files were read between this State and a later one.
     pub fn describe_backup(&self, later: &State) -> StepHistory {
         let mut history = self.current_history();

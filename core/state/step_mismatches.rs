@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use quorate_formats::spec::RunDigest;
 use quorate_model::data::DataSource;
-use quorate_model::data_backup::WantedBackup;
+use quorate_model::data_backup::{BackupId, WantedBackup};
 use quorate_model::ids::{GroupName, ServiceName, SlotId, Version};
 use quorate_model::spec::ServiceSpec;
 use quorate_model::units::WallMs;
@@ -15,10 +15,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::step_histories::{find_mark, find_oldest_mark};
-use crate::step_reach::{DataParts, ProjectFile, name_folder_part};
+use crate::step_reach::{DataParts, ProjectFile, name_database_part, name_folder_part};
 use crate::{
-    Act, Advice, DataSteps, Release, ReleaseFate, ReleaseTurn, SlotData, SlotRuns, State, StepDoubts,
-    StepHistory, StepMark, StepRun, StepSource, slot_range,
+    Act, Advice, CopyDatabase, DataSteps, Release, ReleaseFate, ReleaseTurn, SlotData, SlotRuns, State,
+    StepDoubts, StepHistory, StepMark, StepRun, StepSource, slot_range,
 };
 
 /// Some data do not have the steps of the release that a project runs. Scripts rely on the field names.
@@ -153,8 +153,54 @@ impl State {
         self.find_swapped_volumes(slot).filter(|_| is_chosen).cloned().unwrap_or_default()
     }
 
-    /// The volumes and folders of a stack that a start on these data replaces. `None` if it replaces all.
+    /// True if a start on these data replaces the project's database too. A failover and an empty start never do.
+    pub fn replaces_database(&self, slot: &SlotId, source: &StepSource, volumes: &BTreeSet<String>) -> bool {
+        if self.find_stack_database(slot).is_none() {
+            return false;
+        }
+        match source {
+            StepSource::Backup(WantedBackup::Id(id)) if self.lacks_database(slot, *id) => false,
+            StepSource::Backup(_) | StepSource::ReadBackup(..) => {
+                volumes.is_empty() || volumes.contains(&name_database_part())
+            }
+            StepSource::Copy { node, generation, .. } => {
+                let pending = self.data.get(slot).and_then(|data| data.pending.as_ref());
+                pending.is_none_or(|it| it.chosen_by.is_some())
+                    && matches!(self.find_copy_database(slot, node, *generation), CopyDatabase::Returns(_))
+            }
+            StepSource::Empty => false,
+        }
+    }
+
+    /// True if the stack has a database, and this listed backup is from before that.
+    pub fn lacks_database(&self, slot: &SlotId, id: BackupId) -> bool {
+        let mut listed = self.find_backups(slot).into_iter().flat_map(|record| &record.backups);
+        self.find_stack_database(slot).is_some()
+            && listed.any(|backup| backup.id == id)
+            && self.find_backup_database(slot, id).is_none()
+    }
+
+    /// The parts of a stack that a start on these data replaces. `None` if it replaces all.
     pub(crate) fn list_replaced_parts(
+        &self,
+        slot: &SlotId,
+        source: &StepSource,
+        volumes: &BTreeSet<String>,
+    ) -> Option<DataParts> {
+        let named = self.list_named_parts(slot, source, volumes);
+        if self.find_stack_database(slot).is_none() || self.replaces_database(slot, source, volumes) {
+            return named;
+        }
+        let mut parts = named.unwrap_or_else(|| {
+            let steps = self.steps_on(slot).steps;
+            steps.into_values().flat_map(|step| step.parts).collect()
+        });
+        parts.remove(&name_database_part());
+        Some(parts)
+    }
+
+    /// The volumes and folders of a stack that a start on these data replaces. `None` if it replaces all.
+    fn list_named_parts(
         &self,
         slot: &SlotId,
         source: &StepSource,

@@ -2,22 +2,28 @@
 //!
 //! A step writes to its own mounts, and through the network to the services that it starts after. One that names no data
 //! in either way may still find a database by its name, so it counts for every service of its project that does not wait
-//! for it.
+//! for it. A project's database is a part of its stack's data, which every container with `uses_database` reaches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{GroupName, ServiceName};
+use quorate_model::named::Names;
 use quorate_model::own_folders::{OwnFolder, lies_in};
 use quorate_model::spec::{ServiceRole, ServiceSpec, Workload};
+use quorate_model::stack_volumes::RestoreScope;
 
 use crate::{ReleaseMembers, State};
 
-/// Volumes and folders of a stack. The set is empty for the state folder of any other service.
+/// Volumes, folders and the database of a stack. The set is empty for the state folder of any other service.
 pub(crate) type DataParts = BTreeSet<String>;
 
 /// The name of a folder of the host among the volumes, none of which begins with a slash.
 pub(crate) fn name_folder_part(folder: &OwnFolder) -> String {
     format!("/{}", folder.name)
+}
+
+pub(crate) fn name_database_part() -> String {
+    RestoreScope::DATABASE.to_owned()
 }
 
 /// The services of a project, as one release has them or as they are deployed.
@@ -96,6 +102,10 @@ impl<'a> ProjectFile<'a> {
     ) -> BTreeMap<&'a ServiceName, DataParts> {
         let mut data: BTreeMap<&ServiceName, DataParts> = BTreeMap::new();
         for spec in specs.filter(|spec| spec.stack.is_none() && spec.front.is_none()) {
+            if let Some(owner) = spec.uses_database.as_ref().and_then(|it| self.state.find_project_owner(it))
+            {
+                data.entry(owner).or_default().insert(name_database_part());
+            }
             if let Some(owner) = spec.stack_owner() {
                 for part in self.list_written_parts(spec, owner) {
                     data.entry(owner).or_default().insert(part);
@@ -140,7 +150,9 @@ impl State {
                 next.extend(self.referrers_of(&service.spec.name));
             }
         }
-        found.into_iter().filter_map(|name| self.project_of(name)).collect()
+        let own = self.project_of(data).filter(|_| self.find_stack_database(&data.first_slot()).is_some());
+        let borrowers = own.into_iter().flat_map(|project| self.list_database_borrowers(project));
+        found.into_iter().filter_map(|name| self.project_of(name)).chain(borrowers).collect()
     }
 
     /// The services whose data a deployed step may change.

@@ -24,6 +24,9 @@ mod database_backup_tests;
 mod database_backups;
 mod database_duties;
 #[cfg(test)]
+mod database_step_tests;
+mod database_steps;
+#[cfg(test)]
 mod database_version_tests;
 mod database_versions;
 mod delegation;

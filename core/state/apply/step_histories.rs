@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use quorate_model::data::DataSource;
 use quorate_model::ids::{ServiceName, SlotId, Token};
 use quorate_model::level::FeatureLevel;
-use quorate_model::spec::ServiceRole;
+use quorate_model::spec::{ServiceRole, ServiceSpec};
 use quorate_model::units::{Millis, WallMs};
 
 use super::{CommandResult, EntryApplier};
 use crate::event::Severity;
 use crate::step_histories::CopyExtent;
-use crate::step_reach::{DataParts, ProjectFile};
+use crate::step_reach::{DataParts, ProjectFile, name_database_part};
 use crate::{
     BY_RESTORE, BackupSteps, DatedCopy, NodeStanding, PendingData, ReleaseTurn, Reply, SlotSteps,
     StandbyTakeover, State, StepDoubts, StepHistory, StepMark, StepPeriod, StepSource, slot_range,
@@ -67,6 +67,7 @@ impl EntryApplier<'_> {
 
     /// Comes right before a generation becomes the newest, while the slot's record still describes the earlier data.
     pub(super) fn follow_steps(&mut self, slot: &SlotId, pending: &PendingData, base: Option<Token>) {
+        self.follow_chosen_database(slot, pending.generation);
         let state = self.state.clone();
         let home = state.data_home(slot);
         let takeover = state.standbys.get(slot).and_then(|standbys| standbys.takeover.as_ref());
@@ -126,7 +127,7 @@ impl EntryApplier<'_> {
         WallMs(takeover.loss.map_or(0, |loss| lost_at.0.saturating_sub((loss + LOSS_MARGIN).0)))
     }
 
-    fn replace_marks(
+    pub(super) fn replace_marks(
         &mut self,
         slot: &SlotId,
         generation: Token,
@@ -154,6 +155,9 @@ impl EntryApplier<'_> {
             record.doubts = doubts;
             record.dated_copy = None;
         });
+        if parts.is_none_or(|parts| parts.contains(&name_database_part())) {
+            self.share_database_marks(&key);
+        }
     }
 
     fn repeat_lost_steps(&mut self, steps: &[ServiceName]) {
@@ -217,7 +221,7 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    fn add_period(
+    pub(super) fn add_period(
         &mut self,
         slot: &SlotId,
         generation: Token,
@@ -233,7 +237,7 @@ impl EntryApplier<'_> {
     }
 
     /// An empty row is not stored.
-    fn update_steps(&mut self, slot: &SlotId, change: impl FnOnce(&mut SlotSteps)) {
+    pub(super) fn update_steps(&mut self, slot: &SlotId, change: impl FnOnce(&mut SlotSteps)) {
         let mut record = self.state.step_histories.remove(slot).unwrap_or_default();
         change(&mut record);
         if record != SlotSteps::default() {
@@ -243,17 +247,23 @@ impl EntryApplier<'_> {
 }
 
 /// The lowest generation among the slots that share this record.
-fn find_oldest_generation(state: &State, key: &SlotId) -> Option<Token> {
+pub(super) fn find_oldest_generation(state: &State, key: &SlotId) -> Option<Token> {
     let sharing =
         state.data.range(slot_range(&key.service)).filter(|(slot, _)| state.name_step_record(slot) == *key);
     sharing.filter_map(|(_, data)| Some(data.home.as_ref()?.generation)).min()
 }
 
 /// The steps of a stack that have ended since this time. Nobody is asked in a failover, so it repeats them whichever data
-/// their file names.
+/// their file names, unless those are only a project's database, which the failover does not touch.
 fn list_own_steps_since(state: &State, slot: &SlotId, time: WallMs) -> Vec<ServiceName> {
     let members = state.list_stack_members(&slot.service).into_iter();
-    let steps = members.filter(|member| state.project_role_of(member) == ServiceRole::Step);
+    let known = state.steps_on(slot).steps;
+    let has_only_database = |step: &ServiceSpec| {
+        let mut parts = known.get(&step.name).into_iter().flat_map(|known| &known.parts);
+        step.uses_database.is_some() && parts.all(|part| *part == name_database_part())
+    };
+    let steps =
+        members.filter(|it| state.project_role_of(it) == ServiceRole::Step && !has_only_database(&it.spec));
     let is_recent =
         |slot: SlotId| state.finished_run(&slot).is_some_and(|run| run.is_finished_well() && run.at >= time);
     steps.filter(|step| state.replica_slots(step).any(is_recent)).map(|step| step.spec.name.clone()).collect()

@@ -39,9 +39,9 @@ pub(super) struct Shop {
     /// The service that the step starts after, if any.
     after: &'static str,
     /// The slot whose backups are made and restored.
-    data: &'static str,
+    pub(super) data: &'static str,
     pub(super) backups: Vec<DataBackup>,
-    tags: BackupSteps,
+    pub(super) tags: BackupSteps,
     /// Further keys of the stack's owner, each after a comma.
     pub(super) owner_keys: &'static str,
 }
@@ -149,7 +149,7 @@ impl Shop {
         }
     }
 
-    fn is_step_due(&self) -> bool {
+    pub(super) fn is_step_due(&self) -> bool {
         self.cluster.state.is_slot_wanted(&slot(STEP))
     }
 
@@ -158,7 +158,7 @@ impl Shop {
         self.end_step(token);
     }
 
-    fn end_step(&mut self, token: Token) {
+    pub(super) fn end_step(&mut self, token: Token) {
         self.ask(Command::RecordRunEnd {
             slot: slot(STEP),
             token,
@@ -243,7 +243,7 @@ impl Shop {
         self.finish_release();
     }
 
-    fn fail_over(&mut self, loss: Option<Millis>) {
+    pub(super) fn fail_over(&mut self, loss: Option<Millis>) {
         let generation = self.generation();
         self.change(DataChange::AssignStandbys(vec![node("n2")]));
         let lease_epoch = self.cluster.state.nodes.get(&node("n1")).unwrap().lease_epoch;

@@ -11,6 +11,7 @@ use quorate_state::command::{Command, DataChange};
 use quorate_state::{FoundBackup, State, StepMismatch, StepSource, slot_range};
 
 use super::data_rollback::judge_release_of_data;
+use super::databases::plan_databases_of;
 use super::{DataDoubt, LeftBehindData, PlannedData, PlannedRun, PlannedSource, WayBackKind, WayBackPlan};
 use crate::model::data::{DataCopyKind, DataCopyView, DataView};
 
@@ -75,7 +76,12 @@ pub fn plan_data_choice(
     let written_at = data.latest.or(data.earliest);
     let release_of_data =
         is_whole.then(|| judge_release_of_data(before, slot, &source, written_at)).flatten();
-    Some(WayBackPlan { step_mismatches, release_of_data, ..build_plan(before, replacement) })
+    let volumes = after.find_restore_scope(slot).map(|scope| scope.volumes.clone()).unwrap_or_default();
+    let is_replaced = before.replaces_database(slot, &source, &volumes)
+        && found.is_none_or(|backup| backup.database_bytes.is_some());
+    let mut databases = plan_databases_of(before, slot, is_replaced);
+    databases.retain(|_| !after.follows_other_members(slot, &source));
+    Some(WayBackPlan { step_mismatches, databases, release_of_data, ..build_plan(before, replacement) })
 }
 
 fn name_source(change: &DataChange, data: &PlannedData, found: Option<&FoundBackup>) -> StepSource {

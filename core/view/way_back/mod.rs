@@ -5,6 +5,7 @@
 
 mod data_choice;
 mod data_rollback;
+mod databases;
 mod recovery;
 mod rollback;
 mod wording;
@@ -20,6 +21,7 @@ pub use wording::WayBackLine;
 
 pub use self::data_choice::plan_data_choice;
 pub use self::data_rollback::{OfferedBackup, PlannedLoss, ReleaseOfData, plan_data_rollback};
+pub use self::databases::{DatabaseFate, PlannedDatabase};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct WayBackPlan {
@@ -30,6 +32,8 @@ pub struct WayBackPlan {
     pub left_behind: Vec<LeftBehindData>,
     /// The data that will not have the steps of the release that runs on them.
     pub step_mismatches: Vec<StepMismatch>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub databases: Vec<PlannedDatabase>,
     /// Of a rollback with data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loss: Option<PlannedLoss>,
@@ -146,6 +150,7 @@ impl WayBackPlan {
             data: Vec::new(),
             left_behind: Vec::new(),
             step_mismatches: Vec::new(),
+            databases: Vec::new(),
             loss: None,
             offered_backup: None,
             release_of_data: None,

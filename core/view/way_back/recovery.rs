@@ -8,6 +8,7 @@ use quorate_model::spec::{MaxLoss, ServiceSpec};
 use quorate_state::{FoundBackup, State, StepSource};
 
 use super::data_choice::list_outside_places;
+use super::databases::{DatabaseFate, PlannedDatabase, list_databases, list_deployed_databases};
 use super::{DataDoubt, LeftBehindData, PlannedData, PlannedRun, PlannedSource, WayBackKind, WayBackPlan};
 use crate::model::cluster::ClusterView;
 
@@ -16,6 +17,7 @@ use crate::model::cluster::ClusterView;
 pub struct KnownCluster {
     runs: BTreeSet<PlannedRun>,
     data: Vec<KnownData>,
+    databases: Vec<PlannedDatabase>,
 }
 
 /// Where the newest data of an instance were last recorded. A database has one entry, for its primary.
@@ -55,7 +57,11 @@ impl KnownCluster {
                 data.push(KnownData { owner: slot.clone(), node, has_primary, doubt });
             }
         }
-        Self { runs: list_runs(state), data }
+        Self {
+            runs: list_runs(state),
+            data,
+            databases: list_deployed_databases(state, DatabaseFate::WithServer),
+        }
     }
 
     /// `releases` has the current release of each project.
@@ -85,11 +91,14 @@ impl KnownCluster {
             let doubt = doubt.or(is_spoilt.then_some(DataDoubt::NewestOutOfReach));
             Some(KnownData { owner, node: row.node.clone(), has_primary: false, doubt })
         });
-        Self { runs: runs.collect(), data: data.collect() }
+        let specs = Vec::from_iter(view.services.values().filter(|it| !it.deleting).map(|it| &*it.spec));
+        let databases = list_databases(specs.iter().copied(), DatabaseFate::WithServer);
+        Self { runs: runs.collect(), data: data.collect(), databases }
     }
 
     fn begin_plan(&self) -> WayBackPlan {
-        WayBackPlan::new(WayBackKind::Recovery, self.runs.iter().cloned().collect())
+        let plan = WayBackPlan::new(WayBackKind::Recovery, self.runs.iter().cloned().collect());
+        WayBackPlan { databases: self.databases.clone(), ..plan }
     }
 
     /// The cluster continues with these nodes alone.

@@ -9,6 +9,7 @@ use quorate_state::command::{Command, RolloutAction};
 use quorate_state::{RollbackKind, State, StepMismatch, slot_range};
 
 use super::data_rollback::offer_backup;
+use super::databases::list_used_databases;
 use super::{LeftBehindData, PlannedData, PlannedRun, PlannedSource, WayBackKind, WayBackPlan};
 
 /// What a command returns to.
@@ -100,6 +101,7 @@ pub fn plan_rollback(before: &State, after: &State, command: &Command) -> Option
     let number = plan.runs.first().and_then(|run| run.release);
     plan.step_mismatches
         .extend(mismatches.map(|it| StepMismatch { release: number.unwrap_or(it.release), ..it }));
+    plan.databases.extend(project.iter().flat_map(|project| list_used_databases(before, project)));
     plan.offered_backup = project.and_then(|project| offer_backup(before, &project, number));
     plan.data.sort_by(|one, other| (&one.owner, &one.path).cmp(&(&other.owner, &other.path)));
     Some(plan)

@@ -5,8 +5,8 @@ use quorate_model::job::format_utc;
 use quorate_model::units::{Millis, WallMs};
 
 use super::{
-    DataDoubt, LeftBehindData, OfferedBackup, PlannedData, PlannedLoss, PlannedRun, PlannedSource,
-    ReleaseOfData, WayBackKind, WayBackPlan,
+    DataDoubt, DatabaseFate, LeftBehindData, OfferedBackup, PlannedData, PlannedDatabase, PlannedLoss,
+    PlannedRun, PlannedSource, ReleaseOfData, WayBackKind, WayBackPlan,
 };
 
 /// A list names this many items, and only counts the rest. The JSON has all of them.
@@ -64,6 +64,12 @@ impl WayBackPlan {
         if !newest.is_empty() {
             lines.push(inform(format!("the newest data stay in use for {}", join_some(&newest))));
         }
+        // The restore of a server has a line for each of its databases already.
+        let is_news = |database: &&PlannedDatabase| {
+            (self.kind, database.fate) != (WayBackKind::Restore, DatabaseFate::WithServer)
+                || !database.borrowers.is_empty()
+        };
+        lines.extend(self.databases.iter().filter(is_news).map(PlannedDatabase::describe));
         lines.extend(self.left_behind.iter().map(|left| warn(left.describe())));
         if let Some(loss) = &self.loss {
             lines.extend(self.describe_loss(loss).map(warn));
