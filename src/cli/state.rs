@@ -19,6 +19,7 @@ use crate::backups::list_instance_backups;
 use crate::client::ApiClient;
 use crate::fetch::{fetch_any_selection, fetch_selection};
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::releases::with_data::wait_for_release_on_data;
 use crate::report::report_write;
 use crate::state_confirm::{
     ERASURE_WARNING, confirm, describe_missing_proof, fetch_question, list_confirmed_volumes,
@@ -521,7 +522,11 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
     let revision = answer.revision;
     let goal = if restores_database { WaitGoal::DatabaseRestored } else { WaitGoal::DataChosen };
     report_write(client, &what, answer, Some((&args.wait, goal(instance.clone())))).await?;
-    let outcome = crate::stacks::wait_for_members(client, &args.wait, instance, revision).await;
+    let outcome = if args.with_release && args.wait.wait {
+        wait_for_release_on_data(client, &args.wait, data.service.stack_name(), revision).await
+    } else {
+        crate::stacks::wait_for_members(client, &args.wait, instance, revision).await
+    };
     if args.wait.wait {
         report_mismatches(client, select_subject(args)).await?;
     }

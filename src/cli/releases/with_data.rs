@@ -78,19 +78,40 @@ pub(crate) async fn roll_back_with_data(
     if !wait.wait {
         return Ok(());
     }
-    let Some(list) = await_exchange(client, wait, project, revision).await? else {
+    if let Err(error) = wait_for_release_on_data(client, wait, project, revision).await {
         // A restore that has failed after the stop has recorded why.
-        await_download(client, wait, &selection, wanted, revision).await?;
-        return Err(ApiError::failed(
-            format!("{project} was not rolled back, because other data were chosen meanwhile"),
-            format!("see `quorate state {project}`"),
-        ));
-    };
-    wait_for_goal(client, wait, WaitGoal::Services(list.services), list.revision).await?;
+        if error.code != ErrorCode::Unknown {
+            await_download(client, wait, &selection, wanted, revision).await?;
+        }
+        return Err(error);
+    }
     report_mismatches(client, selection).await
 }
 
-/// Returns the releases once code and data have changed, or `None` if the rollback of this revision was dropped.
+/// Waits until the release that the request of this revision has brought along is healthy.
+pub(crate) async fn wait_for_release_on_data(
+    client: &mut ApiClient,
+    wait: &WaitArgs,
+    project: &str,
+    revision: u64,
+) -> Result<(), ApiError> {
+    let list = await_exchange(client, wait, project, revision).await?.ok_or_else(|| {
+        ApiError::failed(
+            format!("{project} keeps its release, because it has not got the chosen data"),
+            format!("see `quorate state {project}`"),
+        )
+    })?;
+    if list.services.is_empty() {
+        ProgressLine::new(client.output)
+            .print_lasting(&format!("the choice holds for the next start of {project}"));
+        return Ok(());
+    }
+    // A follower takes any rollback after its revision for a failure.
+    wait_for_goal(client, wait, WaitGoal::Services(list.services), list.revision).await
+}
+
+/// Returns the releases once code and data have changed, or if the project is stopped. Returns `None` if the rollback of
+/// this revision was dropped.
 async fn await_exchange(
     client: &mut ApiClient,
     wait: &WaitArgs,
@@ -107,6 +128,7 @@ async fn await_exchange(
                 match own.map(|rollback| rollback.stage()) {
                     Some(DataRollbackStage::Done) => return Ok(Some(list)),
                     Some(DataRollbackStage::Dropped) | None => return Ok(None),
+                    Some(_) if list.services.is_empty() => return Ok(Some(list)),
                     Some(DataRollbackStage::Pending | DataRollbackStage::Unspecified) => {}
                 }
             }

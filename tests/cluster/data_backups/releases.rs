@@ -45,7 +45,9 @@ fn code_and_data_go_back_and_forward_together_and_neither_meets_the_other() {
     await_file(&rows.join("starts"), "1 on 1\n1 on 1\n");
 
     let copy = said.split(' ').skip_while(|word| *word != "--use-copy").nth(1).unwrap();
-    cluster.await_success(&format!("state shop --use-copy {copy} --with-release --confirm shop --wait"));
+    cluster.await_text("state shop", "put aside");
+    let undo = format!("state shop --use-copy {copy} --with-release --confirm shop --wait");
+    cluster.expect_text(&undo, "shop will run release 2");
     await_file(&rows.join("starts"), "1 on 1\n2 on 2\n2 on 2\n");
 
     write("3", "1");
