@@ -123,9 +123,12 @@ impl DataBackupView {
     /// Such as `the backup of 2027-01-31T02:30:00Z (42 MiB)`.
     pub fn describe(&self) -> String {
         let origin = if self.other_cluster.is_some() { ", made by another cluster" } else { "" };
-        let database =
-            self.database.map(|it| format!(" of files and a database of {}", format_bytes(it.bytes)));
-        let size = format_bytes(self.bytes) + &database.unwrap_or_default();
+        let files = format_bytes(self.bytes);
+        let size = match self.database.map(|database| format_bytes(database.bytes)) {
+            None => files,
+            Some(database) if self.bytes == 0 => format!("a database of {database}"),
+            Some(database) => format!("{files} of files and a database of {database}"),
+        };
         format!("the backup of {} ({size}{origin})", self.moment().describe())
     }
 }

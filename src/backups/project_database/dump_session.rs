@@ -38,6 +38,15 @@ const FIND_REPLACED_TABLE: &str = "\
     AND (pg_relation_filenode(c.oid) IS DISTINCT FROM c.relfilenode \
     OR c.oid::regclass::text <> format('%I.%I', n.nspname, c.relname))";
 
+/// An administrator may have created a table as `postgres`. Returns its name and the project's role.
+const FIND_UNREADABLE_TABLE: &str = "\
+    SELECT coalesce((SELECT json_build_array(c.oid::regclass::text, quote_ident(current_user)) \
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+    WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema') \
+    AND NOT has_table_privilege(c.oid, 'SELECT') \
+    AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e') \
+    ORDER BY c.oid LIMIT 1), 'null')";
+
 /// Why a dump was given up although nothing is broken.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DumpInterruption {
@@ -107,6 +116,13 @@ impl DumpSession {
         let login = ClientLogin { access: &access, database: access.database.as_str() };
         let mut session = SqlSession::open(&client, login, &application)?;
         session.ask::<bool>(SET_UP, ANSWER_TIMEOUT, check)?;
+        let unreadable: Option<(String, String)> =
+            session.ask(FIND_UNREADABLE_TABLE, ANSWER_TIMEOUT, check)?;
+        if let Some((table, role)) = unreadable {
+            bail!(
+                "the project may not read the table {table}; as postgres, run `ALTER TABLE {table} OWNER TO {role}`"
+            );
+        }
         Ok(Self { client, access, application, session, on_waiter })
     }
 
@@ -154,7 +170,7 @@ impl DumpSession {
         if !dump.is_verified && (has_ended || dump.has_written()) {
             let replaced: Option<String> = self.session.ask(FIND_REPLACED_TABLE, ANSWER_TIMEOUT, check)?;
             if let Some(table) = replaced {
-                bail!(DumpInterruption::ReplacedTable(clean_line(&table).to_string()));
+                bail!(DumpInterruption::ReplacedTable(clean_line(&table)));
             }
             self.session.ask::<bool>("COMMIT; SELECT to_json(true)", ANSWER_TIMEOUT, check)?;
             dump.is_verified = true;

@@ -226,8 +226,10 @@ fn a_backup_has_the_rows_and_the_files_of_one_moment_or_fails() {
     assert_eq!(shop.read_rows("seen"), ["-1"]);
 
     let made = list_backups(cluster, STACK, true).unwrap();
+    shop.sql("SET ROLE NONE; CREATE TABLE by_admin ()");
+    cluster.expect_failure("backups shop --now", "ALTER TABLE public.by_admin OWNER TO");
     cluster.await_success("stop db --wait");
-    cluster.expect_failure("backups shop --now", "the database shop in db cannot be dumped");
+    cluster.expect_failure("backups shop --now", "the database server db does not answer");
     assert_eq!(list_backups(cluster, STACK, true).unwrap(), made);
 }
 
