@@ -14,6 +14,7 @@ mod database_download;
 mod database_restoring;
 mod database_saving;
 mod database_tools;
+mod database_versions;
 mod downloading;
 mod drafts;
 mod early_download;

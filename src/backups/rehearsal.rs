@@ -17,6 +17,7 @@ use quorate_state::{FoundBackup, State};
 use crate::BackupNode;
 use crate::choosing::{ChosenBackup, check_volumes, choose_backups, choose_requested};
 use crate::database_restoring::check_seed_room;
+use crate::database_versions::restoring::ChosenDump;
 use crate::downloading::DownloadPlan;
 use crate::early_download::{downloads_root, make_downloads_root};
 use crate::own_folders::OwnPlace;
@@ -69,6 +70,10 @@ fn check_restore(
         return Ok(found);
     }
     check_volumes(state, slot, true, &chosen)?;
+    if let Some(dump) = ChosenDump::find(state, slot, true, &chosen)? {
+        dump.check(node, slot)?;
+        found.database_bytes = Some(dump.bytes());
+    }
     let scope = state.find_restore_scope(slot).cloned().unwrap_or_default();
     let size = DownloadPlan::measure(slot, &chosen, &scope.volumes)?.size();
     let saved;
@@ -212,6 +217,7 @@ pub fn rehearse_first_start(
         let chosen = choose_backups(state, slot, None, &restic, catalog)?;
         let mut found = describe_chosen(state, slot, &chosen, &moments)?;
         check_volumes(state, slot, false, &chosen)?;
+        found.database_bytes = ChosenDump::find(state, slot, false, &chosen)?.map(|dump| dump.bytes());
         let folders = state.list_backed_up_folders(slot);
         if let Some(ChosenBackup { restic, entry, .. }) = chosen.first().filter(|_| !folders.is_empty()) {
             let sizes = restic.measure_own_folders(entry)?;

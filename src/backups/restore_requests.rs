@@ -17,6 +17,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::BackupNode;
 use crate::choosing::{check_volumes, choose_requested};
+use crate::database_versions::restoring::ChosenDump;
 use crate::downloading::DownloadPlan;
 use crate::early_download::{
     DownloadReceipt, discard_download, download_dir, downloads_root, make_downloads_root, read_receipt,
@@ -154,6 +155,9 @@ fn prepare_backup(
     let scope = state.find_restore_scope(slot).cloned().unwrap_or_default();
     let plan = DownloadPlan::measure(slot, &chosen, &scope.volumes)?;
     plan_own_folders(node, &state, slot, true, &chosen)?;
+    let dump = ChosenDump::find(&state, slot, true, &chosen)?;
+    dump.iter().try_for_each(|dump| dump.check_for_request(node, slot))?;
+    let load_database = || dump.iter().try_for_each(|dump| dump.load_for_request(node, slot, request.token));
     let download = (&scope.volumes, plan.size());
     let mut room =
         reserve_download(node, &state, slot, download, |folder, size| node.book_room(folder, size));
@@ -167,6 +171,7 @@ fn prepare_backup(
     {
         enter(RestoreStage::Downloading { bytes: plan.size().bytes })?;
         plan.download(&state, slot, &download_dir(node.layout(), slot))?;
+        load_database()?;
         let repository = restic.repository.clone();
         let receipt = DownloadReceipt {
             request: request.token,
@@ -182,6 +187,7 @@ fn prepare_backup(
     plan.read_through()
         .and_then(|()| read_own_folders(&state, slot, &chosen))
         .context("the backup cannot be read")?;
+    load_database()?;
     enter(RestoreStage::BackingUp)?;
     await_fresh_backup(node, slot, &restic)?;
     enter(RestoreStage::ReadyToErase)?;

@@ -28,6 +28,8 @@ use quorate_state::{BackupNeed, PendingData, State};
 use crate::BackupNode;
 use crate::catalog::{BackupCatalog, BackupPurpose};
 use crate::choosing::{ChosenBackup, check_volumes, choose_backups};
+use crate::database_versions::restoring::{ChosenDump, exchange_database};
+use crate::database_versions::server::PassingFault;
 use crate::downloading::{DownloadPlan, STATE_MODE, build_folder};
 use crate::early_download::{DownloadReceipt, discard_download, download_dir, read_receipt};
 use crate::gathering::{copy_former_folders, keep_other_volumes};
@@ -42,18 +44,20 @@ use crate::work_folder::{STATE, name_for_restoring, open_work_root, work_root};
 
 const MAX_REFUSAL_CHARS: usize = 600;
 
-/// Downloads what this preparation needs, and returns its state folder. The cluster hears of a restore that fails after it has
-/// stopped the instance.
+/// Downloads what this preparation needs, exchanges a project's database if that is due, and returns the state folder. The
+/// cluster hears of a restore that fails after it has stopped the instance.
 pub fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<Option<PathBuf>> {
     let fetched = fetch_state_folder(node, order).and_then(|folder| {
         if folder.is_some() {
             complete_own_folders(node, order)?;
         }
+        exchange_database(node, order, folder.is_some())?;
         Ok(folder)
     });
     let (state, slot) = (node.state(), &order.slot);
     if let Err(error) = &fetched
         && !node.is_stopping()
+        && !error.is::<PassingFault>()
         && state.find_restoring_generation(slot) == Some(order.generation)
         && state.find_restore_failure(slot).is_none()
     {
@@ -237,6 +241,12 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
         // The download may take hours, and an earlier failure must not be shown for all that time.
         node.explain_wait(&id, None);
         node.record_news(&id, &restic.repository, BackupNews::Restoring(entry.backup.clone()));
+    }
+    ChosenDump::find(&state, slot, wanted.is_some(), &chosen)?;
+    // The dump is loaded after the download, from the backup that the cluster has recorded.
+    if state.find_stack_database(slot).is_some() {
+        let is_recorded = node.state().find_restored_backup(slot, order.generation) == Some(&entry.backup);
+        ensure!(is_recorded, PassingFault("the cluster has not recorded which backup it gets".to_owned()));
     }
 
     let scope = wanted.and(state.find_restore_scope(slot)).cloned().unwrap_or_default();

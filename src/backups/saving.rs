@@ -28,6 +28,7 @@ use crate::catalog::{BackupCatalog, CatalogEntry, FolderSize, name_end_tag};
 use crate::damage::{DamagedRepository, is_marked_damaged};
 use crate::database_restoring::{SeedDownloads, list_needed_downloads};
 use crate::database_saving::{find_own_primary, save_database};
+use crate::database_versions::surveys::DatabaseSurveys;
 use crate::drafts::remove_unused_records;
 use crate::moments::{MomentSurvey, record_list};
 use crate::new_certificates::back_up_new_certificates;
@@ -93,6 +94,7 @@ type AttemptTable = Mutex<BTreeMap<SlotId, BackupAttempts>>;
 pub async fn tend_backups(node: Arc<dyn BackupNode>, mut changes: watch::Receiver<u64>) {
     let attempts = Arc::new(AttemptTable::default());
     let mut checks = RestoreChecks::default();
+    let mut surveys = DatabaseSurveys::default();
     let mut seeds = SeedDownloads::default();
     let mut moments = MomentSurvey::default();
     let mut beside = JoinSet::new();
@@ -100,6 +102,7 @@ pub async fn tend_backups(node: Arc<dyn BackupNode>, mut changes: watch::Receive
     while !node.is_stopping() {
         seeds.start_due(&node);
         checks.start_due(&node);
+        surveys.start_due(&node);
         moments.start_due(&node);
         let requests = node.state().backup_requests.len();
         let (own_node, own_attempts) = (node.clone(), attempts.clone());

@@ -62,6 +62,8 @@ impl EntryApplier<'_> {
             return Err(refuse_outdated(slot));
         }
         self.update_versions(slot, |record| {
+            // No survey is made during a start, which may try many times.
+            record.given_up.retain(|version| taken.contains(version));
             if let Some(earlier) = record.load.replace(DatabaseLoad { version, backup, node: node.clone() }) {
                 record.give_up(earlier.version);
             }

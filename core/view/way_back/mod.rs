@@ -211,6 +211,10 @@ impl PlannedData {
         }
     }
 
+    fn is_database(&self) -> bool {
+        self.path.as_deref() == Some(quorate_model::stack_volumes::RestoreScope::DATABASE)
+    }
+
     fn at_path(&self, path: &str) -> Self {
         Self { path: Some(path.to_owned()), ..self.clone() }
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::ids::{GroupName, NodeId, SlotId};
 use quorate_model::own_folders::lies_in;
 use quorate_model::spec::{MaxLoss, ServiceSpec};
+use quorate_model::stack_volumes::RestoreScope;
 use quorate_state::{FoundBackup, State, StepSource};
 
 use super::data_choice::list_outside_places;
@@ -169,7 +170,9 @@ pub fn plan_rebuild(
         };
         plan.step_mismatches
             .extend(source.iter().flat_map(|it| new.forecast_step_mismatches(slot, it, &BTreeSet::new())));
-        plan.data.push(data);
+        let has_database = matches!(backup, Some(Ok(found)) if found.database_bytes.is_some());
+        let database = has_database.then(|| data.at_path(RestoreScope::DATABASE));
+        plan.data.extend([data].into_iter().chain(database));
         let lacking = backup.and_then(|found| found.as_ref().ok()).map_or(&[][..], |it| &it.lacking_folders);
         let mut saved = new.list_backed_up_folders(slot);
         saved.retain(|folder| !lacking.contains(&folder.path));

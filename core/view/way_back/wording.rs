@@ -53,6 +53,11 @@ impl WayBackPlan {
             |data: &&PlannedData| data.source == PlannedSource::Newest && data.instead_of.is_none();
         let mut lines = Vec::from_iter(self.describe_runs().map(inform));
         lines.extend(self.data.iter().filter(|data| !is_plain(data)).map(|data| warn(data.describe())));
+        if self.kind == WayBackKind::Rebuild && self.data.iter().any(|it| it.is_database()) {
+            let text = "the copy of a project's database in its server's own backup is put aside, not erased; `quorate state \
+                        PROJECT` will list it";
+            lines.push(inform(text.to_owned()));
+        }
         let has_exception = |data: &PlannedData| {
             data.path.is_none()
                 && self.data.iter().any(|other| other.owner == data.owner && !is_plain(&other))

@@ -11,6 +11,7 @@ mod project_database;
 pub mod rebuild;
 mod releases;
 mod restores;
+mod restores_with_database;
 mod s3_faults;
 mod stacks;
 
