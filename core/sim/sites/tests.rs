@@ -133,6 +133,13 @@ fn the_copy_of_a_standby_that_a_recovery_forgot_is_kept() {
     assert_eq!(run(5_002_977, &SimOptions { site: true, ..SimOptions::default() }).violations.first(), None);
 }
 
+/// A live node has lost the folder of `ledger/0`, of which no backup is known, and `why` advises the latest one.
+#[test]
+fn the_advised_restore_of_a_folder_that_its_node_has_lost_is_accepted() {
+    let outcome = run(8_000_000_266, &SimOptions { site: true, ..SimOptions::default() });
+    assert_eq!(outcome.violations.first(), None);
+}
+
 #[test]
 fn operators_spare_needed_voters_and_stop_whole_projects() {
     // A voter is to be removed, the only voter is taken for a clone (twice), and a stack blocks a drain.

@@ -106,11 +106,18 @@ impl EntryApplier<'_> {
                 Err(refused(format!("{slot} has no backup {id}"), remedy))
             }
             // If the data are lost, this State may be older than the first backup, and there is nothing to stop.
-            WantedBackup::Latest if known.is_empty() && self.state.has_data_in_place(slot) => {
+            WantedBackup::Latest if known.is_empty() && self.would_stop_for_restore(slot) => {
                 Err(refused(format!("{slot} has no backup yet"), remedy))
             }
             WantedBackup::Id(_) | WantedBackup::Latest => Ok(()),
         }
+    }
+
+    /// State does not learn that a live node has lost a folder. It sees only that the slot has no claim.
+    fn would_stop_for_restore(&self, slot: &SlotId) -> bool {
+        let has_claim = self.state.slots.get(slot).is_some_and(|record| !record.claims.is_empty());
+        let may_run = has_claim && self.state.find_reverted_home(slot).is_none();
+        self.state.has_data_in_place(slot) && (may_run || self.state.level < FeatureLevel::V0_14)
     }
 
     pub(super) fn request_restore(
@@ -267,5 +274,40 @@ impl EntryApplier<'_> {
         self.state.data_backups.insert(slot.clone(), record);
         self.follow_release_backup(slot, news);
         Ok(Reply::Accepted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quorate_model::asset::ConfigBody;
+    use quorate_model::env_file::EnvSyntax;
+
+    use super::super::testkit::{Cluster, slot};
+    use super::*;
+    use crate::command::{AssetChange, Command, DataChange};
+
+    #[test]
+    fn an_unknown_latest_backup_is_refused_only_while_an_instance_would_stop_for_it() {
+        let mut cluster = Cluster::of(&["n1"]);
+        cluster.state.level = FeatureLevel::V0_14;
+        let bytes = b"RESTIC_PASSWORD=a".to_vec();
+        let body = Arc::new(ConfigBody { bytes, sealed_by: None, env_syntax: EnvSyntax::Literal });
+        let put = AssetChange::PutConfig { body, replaces: None, is_held: false };
+        cluster.ok(Command::ChangeAsset("backup".parse().unwrap(), put));
+        cluster.deploy("db", "state: {dir: data, backup: /backups}");
+        let generation = cluster.grant("db/0", "n1");
+        cluster.ok(Command::ChangeData(slot("db/0"), DataChange::Confirm { generation, base: None }));
+        let restore = Command::ChangeData(slot("db/0"), DataChange::Restore(WantedBackup::Latest));
+        assert!(cluster.refused(restore.clone()).contains("has no backup yet"));
+
+        cluster.stop("db/0", generation);
+        cluster.acknowledge("db/0", generation);
+        cluster.state.level = FeatureLevel::V0_13;
+        assert!(cluster.refused(restore.clone()).contains("has no backup yet"));
+        cluster.state.level = FeatureLevel::V0_14;
+        cluster.ok(restore);
+        assert_eq!(cluster.state.find_chosen_backup(&slot("db/0")), Some(WantedBackup::Latest));
     }
 }
