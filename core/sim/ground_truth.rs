@@ -5,12 +5,14 @@ use std::sync::Arc;
 use quorate_model::ids::{Epoch, OperationId, Revision, SlotId, Token};
 use quorate_model::lease::LeaseAnswer;
 use quorate_model::observation::{ExitKind, NodeReport, Observed};
+use quorate_model::project_database::orders::DatabaseRequest;
 use quorate_model::units::BootMs;
 use quorate_state::command::{Command, Proposal};
 use quorate_state::event::EventRecord;
 use quorate_state::plan_report::Plan;
 use quorate_state::{Answer, State};
 
+use crate::host::database_server::ServerContents;
 use crate::host::folders::SimFolder;
 use crate::host::messages::LogHistory;
 use crate::host::process::SimProcess;
@@ -116,6 +118,12 @@ pub(super) enum TrueEvent {
     WritesAcknowledged {
         serial: u64,
         length: usize,
+    },
+    /// The server got an order that may change the databases of projects.
+    DatabaseOrdered {
+        request: Box<DatabaseRequest>,
+        before: ServerContents,
+        after: ServerContents,
     },
     /// A fence device switched a host off, which may have been off already.
     PowerCut {

@@ -321,6 +321,20 @@ pub(super) enum BugKind {
     AdviceHidesLoss,
     /// A restore gives an instance the data that it has already.
     RestoreKeepsData,
+    /// A node reports that a project has its database, without asking the server.
+    ProvisionIsAssumed,
+    /// The end of a rotation closes the new login too.
+    RotationClosesBothLogins,
+    /// A way back exchanges the files, and leaves the database as it is.
+    RestoreKeepsDatabase,
+    /// The server carries out a late exchange.
+    ServerForgetsToken,
+    /// An exchange takes the other projects of the server back too.
+    RestoreTakesWholeServer,
+    /// A node erases the databases that restores have replaced without waiting for `--keep`.
+    EraseReplacedDatabase,
+    /// A restore loads the present database in place of the dump.
+    LoadCopiesLiveDatabase,
 }
 
 impl BugKind {

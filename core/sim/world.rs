@@ -19,6 +19,7 @@ use crate::planted_bugs::BugKind;
 use crate::random::SimRandom;
 use crate::scenario::describe_fault;
 use crate::script::{ScriptStep, StepAction};
+use crate::sites::database_faults::DatabaseFaults;
 use crate::sites::release_faults::ReleaseFaults;
 use crate::{
     CoverageEvent, SimOptions, SimOutcome, Violation, faults, join, recovery, releases, scenario, world_setup,
@@ -36,6 +37,7 @@ pub(super) struct SimWorld {
     pub(super) advisor: Option<Box<SimAdvisor>>,
     checkers: InvariantCheckers,
     release_faults: Option<ReleaseFaults>,
+    database_faults: Option<DatabaseFaults>,
     seed: u64,
     options: SimOptions,
     violations: Vec<Violation>,
@@ -101,6 +103,7 @@ impl SimWorld {
             members: BTreeMap::new(),
             copy_truth: crate::host::copy_records::CopyTruth::default(),
             repository: crate::host::backups::SimRepository::default(),
+            database_server: Default::default(),
             outbox: Vec::new(),
         };
         let heal_us = options.faults_ms * 1_000;
@@ -118,6 +121,7 @@ impl SimWorld {
             ),
             advisor: SimAdvisor::for_world(seed, options),
             release_faults: ReleaseFaults::for_seed(seed).filter(|_| ctx.has_releases),
+            database_faults: DatabaseFaults::for_seed(seed).filter(|_| options.site),
             upgrade_steps: setup.upgrade.steps,
             hosts: setup.hosts,
             ctx,
@@ -264,9 +268,13 @@ impl SimWorld {
         for true_event in &true_events {
             observe(true_event, at);
             self.show_to_advisor(true_event);
-            if let (Some(faults), TrueEvent::Committed { state, .. }) = (&mut self.release_faults, true_event)
-            {
-                faults.observe_commit(state, &mut self.ctx);
+            if let TrueEvent::Committed { state, .. } = true_event {
+                if let Some(faults) = &mut self.release_faults {
+                    faults.observe_commit(state, &mut self.ctx);
+                }
+                if let Some(faults) = &mut self.database_faults {
+                    faults.observe_commit(state, &self.hosts, &mut self.ctx);
+                }
             }
             if let Err((invariant, detail)) =
                 self.checkers.check_event(true_event, &self.hosts, &mut self.ctx)
@@ -392,6 +400,7 @@ impl SimWorld {
                     recovery::force_quorum(&mut self.hosts, ctx, &survivors, ms, crash);
                 }
             }
+            SimEvent::LateDatabaseOrder(request) => ctx.receive_late_order(&request),
             SimEvent::ProbeLinks => node_view::probe_links(&mut self.hosts, ctx),
             SimEvent::CheckExpectations => {
                 story::tell_running(ctx, &self.hosts);

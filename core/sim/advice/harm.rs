@@ -86,6 +86,10 @@ impl HarmJudge {
                     .writers
                     .insert(process.slot.clone(), (process.serial, process.token))
                     .map(|(serial, _)| serial);
+                // Another operator has asked for this restore, which waits for its download or its database.
+                if self.state.find_open_restore(&process.slot).is_some() {
+                    self.writers.remove(&process.slot);
+                }
                 let Some(act) = self.last_act.clone() else { return Ok(()) };
                 let blame = |invariant, detail| (invariant, format!("after the advice `{act}`, {detail}"));
                 check_alone(*host, process, world).map_err(|detail| blame(RUNS_TWICE, detail))?;

@@ -2,6 +2,7 @@
 //! may instead lead to other advice, as when a refusal names a step that has to come first.
 
 use quorate_model::ids::Revision;
+use quorate_model::project_database::DatabaseVersion;
 use quorate_state::command::{JobAction, Proposal};
 use quorate_state::plan_report::Subject;
 use quorate_state::{Act, Rejection, Reply, SlotData, State};
@@ -26,8 +27,9 @@ pub(super) struct FollowedAdvice {
     pub(super) piece: PieceOfAdvice,
     request: Option<usize>,
     pub(super) since_us: u64,
-    /// The record of the data that the act is about, as it was before, and whether they were reverted.
-    data: Option<(SlotData, bool)>,
+    /// The record of the data that the act is about, as it was before, whether they were reverted, and the database
+    /// that was chosen for them.
+    data: Option<(SlotData, bool, Option<DatabaseVersion>)>,
 }
 
 impl FollowedAdvice {
@@ -97,13 +99,13 @@ impl FollowedAdvice {
     }
 }
 
-fn find_data(act: &Act, world: &SimWorld) -> Option<(SlotData, bool)> {
+fn find_data(act: &Act, world: &SimWorld) -> Option<(SlotData, bool, Option<DatabaseVersion>)> {
     let (Act::UseCopy(slot, ..) | Act::Restore(slot, _) | Act::StartEmpty(slot) | Act::KeepData(slot)) = act
     else {
         return None;
     };
     let state = newest_state(&world.hosts, &world.ctx)?;
-    Some((state.data.get(slot)?.clone(), state.find_reverted_home(slot).is_some()))
+    Some((state.data.get(slot)?.clone(), state.find_reverted_home(slot).is_some(), state.find_wanted_database(slot)))
 }
 
 fn is_purpose_reached(act: &Act, state: &State, reading: &Reading) -> bool {

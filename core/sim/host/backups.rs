@@ -13,6 +13,7 @@ use quorate_state::{BackupNeed, BackupSteps};
 use crate::CoverageEvent;
 use crate::host::SimHost;
 use crate::host::context::SimContext;
+use crate::host::database_server::DatabaseContents;
 use crate::host::folders::Writes;
 use crate::host::messages::{ProposalOrigin, SimMessage};
 use crate::host::node_memory::SimNode;
@@ -29,6 +30,10 @@ pub(crate) struct SimRepository {
     pub(crate) made: BTreeMap<SlotId, Vec<(DataBackup, Writes)>>,
     /// What the tags of those backups say about steps.
     pub(crate) steps: BTreeMap<SlotId, BackupSteps>,
+    /// The databases of projects that those backups have.
+    pub(crate) dumps: BTreeMap<(SlotId, BackupId), DatabaseContents>,
+    /// The backup with which each generation has begun.
+    pub(crate) installed: BTreeMap<(SlotId, Token), BackupId>,
     /// It cannot be read before this true time.
     pub(crate) readable_from_us: u64,
 }
@@ -108,8 +113,11 @@ impl SimNode {
         slot: &SlotId,
         change: DataChange,
     ) {
+        self.propose_command(host, ctx, Command::ChangeData(slot.clone(), change));
+    }
+
+    pub(super) fn propose_command(&self, host: &SimHost, ctx: &mut SimContext, command: Command) {
         let Some(leader) = self.replica.leader.and_then(|id| ctx.host_by_raft_id(id)) else { return };
-        let command = Command::ChangeData(slot.clone(), change);
         let proposal = Proposal::new(Actor::Node(host.name.clone()), host.wall_clock_at(ctx.now_us), command);
         let origin = ProposalOrigin::Nobody;
         ctx.send_message(

@@ -88,6 +88,7 @@ pub(crate) struct SimContext {
     pub(crate) members: super::members::SimMembers,
     pub(crate) copy_truth: super::copy_records::CopyTruth,
     pub(crate) repository: super::backups::SimRepository,
+    pub(crate) database_server: super::database_server::SimDatabaseServer,
 }
 
 impl SimContext {

@@ -82,7 +82,14 @@ impl SimNode {
             host.disk.folders.take_up(slot);
         }
         let Poll::Ready(backup) = self.fetch_backup(host, ctx, order) else { return };
-        let prepared = backup.and_then(|backup| prepare_folder(host, ctx, order, backup));
+        let read = self.find_read_backup(ctx, order).filter(|_| matches!(backup, Ok(Some(_))));
+        let exchange =
+            if backup.is_ok() { self.exchange_database(host, ctx, order, read) } else { Poll::Ready(Ok(())) };
+        let Poll::Ready(exchanged) = exchange else { return };
+        let prepared = exchanged.and(backup).and_then(|backup| prepare_folder(host, ctx, order, backup));
+        if let Some(id) = read.filter(|_| prepared.is_ok()) {
+            ctx.repository.installed.insert((slot.clone(), *generation), id);
+        }
         let failure = prepared.err().map(|why| DataFailure {
             slot: slot.clone(),
             generation: *generation,
@@ -100,10 +107,15 @@ impl SimNode {
         self.next_heartbeat = BootMs(0);
     }
 
+    /// True if this node's State is as new as a live lease.
+    pub(super) fn is_state_current(&self, now: BootMs) -> bool {
+        let lease = self.lease_holder.lease();
+        lease.is_some_and(|lease| lease.is_live(now) && self.state.revision >= lease.revision)
+    }
+
     /// Erases what has been aside for long enough. Only a State that is as new as a live lease can tell what must stay.
     pub(crate) fn erase_expired_folders(&self, host: &mut SimHost, ctx: &mut SimContext, now: BootMs) {
-        let lease = self.lease_holder.lease();
-        if !lease.is_some_and(|lease| lease.is_live(now) && self.state.revision >= lease.revision) {
+        if !self.is_state_current(now) {
             return;
         }
         let is_careless = ctx.has_bug(BugKind::EraseKeptData);

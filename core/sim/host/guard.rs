@@ -296,6 +296,7 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
         host.disk.folders.begin_writing(&process);
     }
     super::members::start_member(ctx, &process);
+    ctx.database_server.take_write(&process);
     host.processes.push(process.clone());
     ctx.record_start(host.index, process);
 }

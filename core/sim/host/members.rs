@@ -109,7 +109,7 @@ pub(crate) fn tick_members(hosts: &[SimHost], host: &SimHost, ctx: &mut SimConte
             call_hook(host, process, &mut member, ctx);
         }
         match member.leads {
-            Some(term) => take_writes(process, &mut member, term, ctx),
+            Some(term) => take_writes(host, process, &mut member, term, ctx),
             // A written world makes a replica lag with this fault.
             None if ctx.now_us < host.engine_fails_until => {}
             None => receive_writes(hosts, host.boots, process, &mut member, ctx),
@@ -128,6 +128,7 @@ fn call_hook(host: &SimHost, process: &SimProcess, member: &mut SimMember, ctx: 
         (MemberDuty::Position, _) if !ctx.has_bug(BugKind::AnswerWhileAttached) => member.source = None,
         (MemberDuty::Init, _) => {
             member.is_complete = true;
+            ctx.database_server.projects.clear();
             ctx.true_events.push(TrueEvent::MemberInitialized { serial });
         }
         (MemberDuty::Promote, _) => {
@@ -158,7 +159,13 @@ fn call_hook(host: &SimHost, process: &SimProcess, member: &mut SimMember, ctx: 
     member.report = Some(answer);
 }
 
-fn take_writes(process: &SimProcess, primary: &mut SimMember, term: u64, ctx: &mut SimContext) {
+fn take_writes(
+    host: &SimHost,
+    process: &SimProcess,
+    primary: &mut SimMember,
+    term: u64,
+    ctx: &mut SimContext,
+) {
     // A large transaction can leave an old primary with a longer log than its successor.
     let count = if ctx.may_fail_randomly() && ctx.random.has_chance(2) { 200 } else { 1 };
     primary.log.extend(std::iter::repeat_n((term, process.serial), count));
@@ -171,6 +178,7 @@ fn take_writes(process: &SimProcess, primary: &mut SimMember, term: u64, ctx: &m
     // Only a write of this term has a client that waits for it.
     let length = confirmed.into_iter().nth_back(sync as usize);
     if let Some(length) = length.filter(|length| primary.log[length - 1].1 == process.serial) {
+        ctx.database_server.note_primary(host.index, process, term, ctx.now_us);
         ctx.true_events.push(TrueEvent::WritesAcknowledged { serial: process.serial, length });
     }
 }

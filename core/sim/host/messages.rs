@@ -10,6 +10,7 @@ use quorate_model::lease::LeaseAnswer;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{ExitKind, NodeData, NodeReport, ReceivedReport, StateHash};
 use quorate_model::patience::{PatienceTable, PatienceVersion};
+use quorate_model::project_database::orders::DatabaseRequest;
 use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_state::command::Proposal;
 use quorate_state::plan_report::{Subject, Waiting};
@@ -274,6 +275,8 @@ pub(crate) enum SimEvent {
         ms: u64,
         crash: bool,
     },
+    /// An order arrives for which its node no longer waits.
+    LateDatabaseOrder(Box<DatabaseRequest>),
     /// A drawn or written step is due.
     RunStep(StepAction),
     /// All nodes probe one another, for their screens.

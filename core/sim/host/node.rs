@@ -272,6 +272,7 @@ impl SimNode {
         self.tend_copy_counts(host, ctx);
         self.tend_stacks(host, ctx);
         self.tend_database(host, ctx);
+        self.tend_database_duties(host, ctx, now);
     }
 
     /// Nobody calls a simulated instance, and only one with a port listens.
@@ -291,6 +292,7 @@ impl SimNode {
         match effect {
             Effect::Start(start)
                 if start.spec.state.dir.is_some() && self.has_reverted_data(host, ctx, &start.id.slot) => {}
+            Effect::Start(start) if !self.insert_login(ctx, &start) => {}
             Effect::Start(start) => ctx.call_guard(host, GuardCall::Start(start)),
             Effect::Stop(stop) if ctx.has_real_waits && self.is_lingering(host, &stop.slot, now) => {}
             Effect::Stop(stop) => ctx.call_guard(host, GuardCall::Stop(stop)),

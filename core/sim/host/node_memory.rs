@@ -48,6 +48,8 @@ pub(crate) struct SimNode {
     /// When the download of a backup for each generation began, in true microseconds.
     pub(crate) downloads: BTreeMap<(SlotId, Token), u64>,
     pub(crate) next_chores_us: u64,
+    pub(super) next_duties_us: u64,
+    pub(super) asked_loads: BTreeMap<SlotId, super::project_databases::AskedLoad>,
     pub(crate) counted_copies: BTreeMap<SlotId, crate::host::copy_records::CountedCopy>,
     pub(crate) arriving_copies: BTreeMap<SlotId, crate::host::folders::SimStandby>,
     pub(crate) fencing: Vec<FenceAttemptReport>,
@@ -111,6 +113,8 @@ impl SimNode {
             data_failures: Vec::new(),
             downloads: BTreeMap::new(),
             next_chores_us: 0,
+            next_duties_us: 0,
+            asked_loads: BTreeMap::new(),
             counted_copies: BTreeMap::new(),
             arriving_copies: BTreeMap::new(),
             fencing: Vec::new(),

@@ -5,6 +5,7 @@ use quorate_model::data::UNMARKED;
 use quorate_model::data_backup::{BackupId, BackupNews, DataBackup};
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::level::FeatureLevel;
+use quorate_model::project_database::backup::BackupDatabase;
 use quorate_state::RestoreStage;
 use quorate_state::command::DataChange;
 
@@ -12,6 +13,7 @@ use crate::CoverageEvent;
 use crate::host::SimHost;
 use crate::host::backups::DOWNLOAD_US;
 use crate::host::context::SimContext;
+use crate::host::database_server::MAJOR_VERSION;
 use crate::host::folders::Writes;
 use crate::host::node_memory::SimNode;
 
@@ -23,16 +25,20 @@ impl SimNode {
             return;
         }
         self.next_chores_us = ctx.now_us + CHORE_INTERVAL_US;
-        for owner in self.state.stacks.keys() {
+        let state = self.state.clone();
+        for owner in state.stacks.keys() {
             let slot = owner.first_slot();
-            let Some(home) = self.state.data_home(&slot).filter(|home| home.node == host.name) else {
+            let Some(home) = state.data_home(&slot).filter(|home| home.node == host.name) else {
                 continue;
             };
-            let answer = self.state.find_open_restore(&slot).and_then(|request| {
+            let answer = state.find_open_restore(&slot).and_then(|request| {
                 let found = ctx.repository.find_made(&slot, request.wanted).map(|(backup, _)| backup.id);
                 let found = found.ok_or_else(|| "there is no such backup".to_owned());
                 let began_us = *self.downloads.entry((slot.clone(), request.token)).or_insert(ctx.now_us);
-                if found.is_err() || began_us + DOWNLOAD_US <= ctx.now_us {
+                let is_loaded = found
+                    .as_ref()
+                    .is_ok_and(|id| self.load_for_restore(host, ctx, &slot, (request.token, *id)));
+                if found.is_err() || (is_loaded && began_us + DOWNLOAD_US <= ctx.now_us) {
                     return Some(DataChange::AnswerRestore { request: request.token, found });
                 }
                 let stage = RestoreStage::Downloading { bytes: 1 };
@@ -47,6 +53,7 @@ impl SimNode {
                 changes.extend(self.report_volumes(&slot, home.generation));
                 changes.extend(self.make_due_backup(host, ctx, &slot, home.generation));
             }
+            changes.extend(self.survey_database(host, ctx, &slot));
             changes.splice(..0, self.report_steps(ctx, &slot));
             for change in changes {
                 self.propose_data_change(host, ctx, &slot, change);
@@ -78,15 +85,33 @@ impl SimNode {
         slot: &SlotId,
         generation: Token,
     ) -> Option<DataChange> {
-        let at = host.wall_clock_at(ctx.now_us);
+        let database = self.state.find_dumped_database(slot);
+        // A release waits for such a backup. Real nodes share the cluster's clock, so no jump of their own delays it.
+        let asked = self.state.backup_requests.get(slot).filter(|_| database.is_some());
+        let at = host.wall_clock_at(ctx.now_us).max(asked.copied().unwrap_or_default());
         self.state.find_backup_time(slot).filter(|due| *due <= at && self.state.has_data_in_place(slot))?;
         let repository = self.state.backup_policy(slot)?.repository_of(slot);
+        let id = BackupId(ctx.repository.made.get(slot).map_or(0, Vec::len) as u32 + 1);
+        if let Some((project, _)) = database {
+            if self.state.is_dump_held_back(slot) {
+                return None;
+            }
+            let Some(dump) = self.dump_database(host, ctx, project) else {
+                let news = BackupNews::Failed("its database cannot be dumped".to_owned());
+                let is_news = self.state.find_backups(slot).is_none_or(|record| record.failure.is_none());
+                return is_news.then_some(DataChange::RecordBackups { generation, repository, news });
+            };
+            ctx.repository.dumps.insert((slot.clone(), id), dump);
+            let described = BackupDatabase { bytes: 1, major: MAJOR_VERSION };
+            let news = BackupNews::Databases((1..=id.0).map(|id| (BackupId(id), described)).collect());
+            let change = DataChange::RecordBackups { generation, repository: repository.clone(), news };
+            self.propose_data_change(host, ctx, slot, change);
+        }
         let stored = host.disk.folders.writes_in_place(slot);
         let writer = host.find_process(stored.writer);
         let writes = writer.map_or(stored, |writer| Writes::of_process(writer, ctx.now_us));
         ctx.count_event(CoverageEvent::BackupsMade);
         let made = ctx.repository.made.entry(slot.clone()).or_default();
-        let id = BackupId(made.len() as u32 + 1);
         made.push((DataBackup { id, at, bytes: 1, generation, other_cluster: None }, writes));
         let backups = made.iter().rev().map(|(backup, _)| backup.clone()).collect();
         let history = self.state.steps_on(slot).describe_backup(&self.state);

@@ -11,6 +11,7 @@ use quorate_state::{
     ReleaseTurn, RolloutStage, ServiceRecord, State, slot_range,
 };
 
+use super::project_databases;
 use crate::host::SimHost;
 use crate::host::context::SimContext;
 use crate::host::node_memory::SimNode;
@@ -39,8 +40,10 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
     if let Some((node, _)) = state.nodes.iter().find(|(_, record)| record.is_lost()) {
         return Err(format!("{node} is still lost"));
     }
-    let unfinished =
-        state.candidates.iter().find(|(_, it)| !is_release_without_room(state, leader, hosts, it));
+    let lacks_server = |name: &ServiceName| project_databases::lacks_server(state, name, ctx);
+    let unfinished = state.candidates.iter().find(|(_, it)| {
+        !is_release_without_room(state, leader, hosts, it) && !it.changes.keys().any(lacks_server)
+    });
     if let Some((project, candidate)) = unfinished {
         let waits = leader.leader_memory.as_ref().map(|memory| &memory.plan.waiting);
         let CandidateRelease { number, changes, .. } = candidate;
@@ -48,7 +51,17 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
         return Err(format!("release {number} of {project} is {fate:?}: {changes:?}; waiting: {waits:?}"));
     }
     let open = state.operations.iter().find(|(_, operation)| {
-        operation.ended.is_none() && !is_waiting_for_room(state, leader, hosts, &operation.kind)
+        let awaits_server = match &operation.kind {
+            OperationKind::Rollout(rollout) => lacks_server(&rollout.service),
+            OperationKind::Migration(migration) => lacks_server(&migration.slot.service),
+            OperationKind::Drain(drain) => {
+                state.slots.claimed_by(&drain.node).any(|it| lacks_server(&it.service))
+            }
+            OperationKind::Fence(_) => false,
+        };
+        operation.ended.is_none()
+            && !awaits_server
+            && !is_waiting_for_room(state, leader, hosts, &operation.kind)
     });
     if let Some((id, operation)) = open {
         let waits = leader.leader_memory.as_ref().map(|memory| memory.plan.waiting.clone());
@@ -72,7 +85,8 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
         return Err(format!("{name} is still being rebalanced"));
     }
     super::primaries::check_serving(state, hosts, ctx)?;
-    check_jobs(state, leader, hosts)?;
+    project_databases::check_at_rest(state, ctx)?;
+    check_jobs(state, leader, hosts, ctx)?;
     check_wanted_slots(state, leader, hosts, ctx)
 }
 
@@ -111,7 +125,7 @@ fn check_wanted_slots(
             return Err(format!("{name} is still being deleted: {left:?}"));
         }
         for slot in state.replica_slots(service) {
-            if !state.is_slot_wanted(&slot) {
+            if !state.is_slot_wanted(&slot) || project_databases::lacks_server(state, name, ctx) {
                 continue;
             }
             let subject = Subject::Slot(slot.clone());
@@ -346,15 +360,13 @@ fn count_processes(slot: &SlotId, hosts: &[SimHost]) -> usize {
 }
 
 /// The operator pauses a job once its schedule has caught up. Its runs then end, unless one finds no room.
-fn check_jobs(state: &State, leader: &SimNode, hosts: &[SimHost]) -> Result<(), String> {
+fn check_jobs(state: &State, leader: &SimNode, hosts: &[SimHost], ctx: &SimContext) -> Result<(), String> {
     if let Some((name, job)) = state.jobs.iter().find(|(_, job)| job.paused_by.is_none()) {
         return Err(format!("the schedule of {name} has not caught up: {job:?}"));
     }
-    let lacks_room = state
-        .jobs
-        .keys()
-        .flat_map(|job| state.slots.range(slot_range(job)))
-        .any(|(slot, _)| has_no_room(state, leader, hosts, slot));
+    let lacks_room = state.jobs.keys().flat_map(|job| state.slots.range(slot_range(job))).any(|(slot, _)| {
+        has_no_room(state, leader, hosts, slot) || project_databases::lacks_server(state, &slot.service, ctx)
+    });
     state
         .open_runs
         .iter()

@@ -15,6 +15,10 @@ pub(crate) mod choice_time;
 mod copy_trust;
 mod critical;
 mod data_history;
+mod data_rollbacks;
+mod database_access;
+mod database_choice;
+mod database_neighbours;
 mod deadline;
 mod event_coverage;
 mod evidence;
@@ -26,6 +30,7 @@ mod healthy_minimum;
 mod held_data;
 mod jobs;
 mod kept_data;
+mod kept_databases;
 mod lease;
 mod liveness;
 mod look;
@@ -43,6 +48,7 @@ mod parts;
 mod ports;
 mod preemption;
 mod primaries;
+pub(crate) mod project_databases;
 mod recent_past;
 mod relations;
 pub(crate) mod release_outcomes;
@@ -102,6 +108,7 @@ pub(super) struct InvariantCheckers {
     relations: relations::RelationHistory,
     releases: releases::ReleaseHistory,
     data: data_history::DataHistory,
+    databases: project_databases::DatabaseHistory,
     stack_files: stack_members::StackFiles,
     full_pass: full_pass::FullPassChecker,
     views: views::ViewJudge,
@@ -211,6 +218,7 @@ impl InvariantCheckers {
         self.check_relations(event, hosts, ctx)?;
         self.check_primaries(event, hosts, ctx)?;
         self.check_releases(event, hosts, ctx)?;
+        self.check_project_databases(event, hosts, ctx)?;
         self.name_breach("a_shutdown_loses_no_write", shutdowns::check_grants(event, hosts))?;
         let kept = self.acknowledged.check_event(event);
         self.name_breach("acknowledged_commands_are_never_lost", kept)?;
@@ -416,6 +424,7 @@ impl InvariantCheckers {
         requests: &[OperatorRequest],
     ) -> Result<(), InvariantBreach> {
         self.check_final_places(hosts)?;
+        self.check_final_databases(hosts)?;
         // The edits of single services are not followed through a recovery.
         if let Some(state) = self.data.state.as_ref().filter(|state| state.cluster.recovery.is_none()) {
             let whole = release_outcomes::check_settled(state, hosts, &self.releases.edited);

@@ -104,11 +104,16 @@ impl ReleaseHistory {
                 ReleaseFate::TakenBack => CoverageEvent::ReleasesTakenBack,
                 ReleaseFate::Replaced => CoverageEvent::ReleasesReplaced,
             });
-            verdicts.push((
-                AS_SAID,
-                release_outcomes::check_fate(before, after, (project, *number), &self.edited),
-            ));
-            if asked.is_none() {
+            // A rollback with data takes a release back together with all that it has written.
+            let has_data_back =
+                before.find_data_rollback(project).is_some() && after.find_data_rollback(project).is_none();
+            // It may go further back in the same change. The release that it then begins is judged.
+            let is_passed = after.releases_of(project).next().is_some_and(|(newest, _)| newest > *number);
+            if !(has_data_back && is_passed && release.fate == ReleaseFate::TakenBack) {
+                let said = release_outcomes::check_fate(before, after, (project, *number), &self.edited);
+                verdicts.push((AS_SAID, said));
+            }
+            if asked.is_none() && !has_data_back {
                 let verdict = release_trials::check_verdict(before, project, release.fate);
                 verdicts.push(("a_release_is_judged_by_its_answers_and_its_data", verdict));
             }

@@ -2,7 +2,7 @@
 //! accepted that.
 //!
 //! A step changes the folder of the stack that runs beside it. So data have a step's work if their writes descend from
-//! those that this folder had when the step began.
+//! those that this folder had when the step began. In a project with its own database, the step changes that instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +18,7 @@ use quorate_view::Severity;
 use super::look::Look;
 use crate::ground_truth::{CheckResult, TrueEvent};
 use crate::host::SimHost;
+use crate::host::context::SimContext;
 use crate::host::folders::Writes;
 use crate::host::process::SimProcess;
 
@@ -74,11 +75,18 @@ impl StepTruth {
     }
 
     /// A later version of a step does the work of the earlier ones too.
-    fn lacks_step(&self, stack: &SimProcess, step: &ServiceRecord) -> bool {
+    fn lacks_step(&self, stack: &SimProcess, step: &ServiceRecord, ctx: &SimContext) -> bool {
         let runs = self.done.iter().filter(|(process, _)| process.slot.service == step.spec.name);
         let mut sufficient =
             runs.skip_while(|(process, _)| !process.spec.has_same_instance_spec(&step.spec)).peekable();
-        sufficient.peek().is_some() && !sufficient.any(|(_, writes)| self.has_writes(stack, *writes))
+        let database =
+            step.spec.uses_database.as_ref().and_then(|project| ctx.database_server.find_live(project));
+        let has_run = sufficient.peek().is_some();
+        has_run
+            && !sufficient.any(|(process, writes)| match database {
+                Some(database) => database.contents.migrations.contains(&process.serial),
+                None => self.has_writes(stack, *writes),
+            })
     }
 
     /// What a recovery has lost from the log may be the only record that the data went back.
@@ -105,7 +113,7 @@ impl StepTruth {
                     state.finished_run(&name.first_slot()).is_some_and(|run| run.is_finished_well());
                 let is_released =
                     state.project_of(name).is_some() && state.find_member_change(name).is_none();
-                if is_migration && is_finished && is_released && self.lacks_step(stack, step) {
+                if is_migration && is_finished && is_released && self.lacks_step(stack, step, look.ctx) {
                     return Err(format!(
                         "the verdict is {}, but {slot} has started with {}, which are from before {name}",
                         look.view.verdict.word, stack.found_writes

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use quorate_import::{ForeignFormat, ImportOptions, InputFile, import_files};
 use quorate_model::ids::{GroupName, ServiceName};
 use quorate_model::level::FeatureLevel;
+use quorate_model::project_database::BeforeRelease;
 use quorate_model::spec::{ServiceRole, ServiceSpec};
 use quorate_state::State;
 
 use super::loose_services::{DEPENDANT, LooseServices, SERVER_NAMES, STEP_NAMES};
 use crate::CoverageEvent;
 use crate::host::images::ImageFlaw;
+use crate::primaries::SERVICE_NAME;
 use crate::random::SimRandom;
 
 /// The names that the database has in turn. Each of them mounts the volume `rows`.
@@ -52,6 +54,8 @@ pub(super) struct ComposeProject {
     has_backups: bool,
     pub(super) shipping: Shipping,
     pub(super) loose: Option<LooseServices>,
+    /// Set if the project has its own database.
+    pub(super) own_database: Option<BeforeRelease>,
 }
 
 impl ComposeProject {
@@ -68,6 +72,7 @@ impl ComposeProject {
             has_backups: false,
             shipping: Shipping::default(),
             loose: None,
+            own_database: None,
         }
     }
 
@@ -286,12 +291,17 @@ impl ComposeProject {
             };
             text.push_str(&loose.write_services(self.other_release, CHECK, &is_deployed_step));
         }
+        let own_database = self.own_database.map(|before| match before {
+            BeforeRelease::Nothing => format!("database: {SERVICE_NAME}"),
+            BeforeRelease::Backup => format!("database: {SERVICE_NAME}, before_release: backup"),
+        });
         if self.shipping.is_stateless {
+            text.extend(own_database.map(|keys| format!("x-quorate: {{{keys}}}\n")));
             return text;
         }
         let copies = self.max_loss.map(|max_loss| format!("copies: 1, every: 1s, max_loss: {max_loss}"));
         let backup = self.has_backups.then(|| "backup: 's3:https://s3.example.org/site'".to_owned());
-        let keys = Vec::from_iter(copies.into_iter().chain(backup)).join(", ");
+        let keys = Vec::from_iter(copies.into_iter().chain(backup).chain(own_database)).join(", ");
         let _ = writeln!(
             text,
             "volumes: {{rows: {{}}, files: {{}}, jobs: {{}}, spool: {{}}}}\nx-quorate: {{{keys}}}"

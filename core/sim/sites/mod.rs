@@ -6,6 +6,10 @@
 pub(crate) mod bugs;
 pub(crate) mod commands;
 mod compose;
+pub(crate) mod database_faults;
+#[cfg(test)]
+mod database_tests;
+mod databases;
 mod loose_services;
 pub(crate) mod operator;
 pub(crate) mod release_faults;
@@ -43,6 +47,8 @@ const FIRST_REPOSITORY_SEED: u64 = 6_000_000;
 const FIRST_CONSOLE_SEED: u64 = 7_900_000;
 /// From this seed on, projects have [`loose_services`]. Tests name seeds from the whole range below it.
 const FIRST_LOOSE_SEED: u64 = 1 << 32;
+/// From this seed on, most sites have a PostgreSQL, and projects with [`databases`] in it.
+const FIRST_DATABASE_SEED: u64 = 1 << 34;
 const FRONT_FILE: &str = "name: front\nfront: {role: every_node}\nstop: {grace: 500ms}\n---\n\
                           name: front-issuer\nfront: {role: issuer}\nstop: {grace: 500ms}\n\
                           state: {copies: 1, every: 1s, max_loss: all}";
@@ -53,7 +59,9 @@ pub(crate) fn narrow_options(seed: u64, options: &SimOptions) -> SimOptions {
         return options.clone();
     }
     let hosts = options.hosts.or(Some(site_host_count_of(seed)));
-    SimOptions { hosts, upgrades: false, agents: false, relations: Some(false), ..options.clone() }
+    let least_ms = if databases::has_server(seed) { databases::FAULTS_MS } else { 0 };
+    let faults_ms = options.faults_ms.max(least_ms);
+    SimOptions { hosts, faults_ms, upgrades: false, agents: false, relations: Some(false), ..options.clone() }
 }
 
 /// Gives the hosts an engine, and keeps only a few of the plain services beside the stacks.
@@ -63,7 +71,9 @@ pub(crate) fn set_up_site(seed: u64, setup: &mut WorldSetup) -> SiteOperator {
         host.facts.executors.push(ExecutorFact::new(ExecutorKind::Docker, "6"));
     }
     setup.services.retain(|spec| spec.has_primary() || random.has_chance(10));
-    let names: &[&'static str] = if random.has_chance(20) { &["shop", "blog"] } else { &["shop"] };
+    let has_server = databases::has_server(seed);
+    let has_two = random.has_chance(if has_server { 50 } else { 20 });
+    let names: &[&'static str] = if has_two { &["shop", "blog"] } else { &["shop"] };
     let mut projects = Vec::from_iter(names.iter().map(|name| ComposeProject::draw(name, &mut random)));
     if seed >= FIRST_LOOSE_SEED {
         for project in &mut projects {
@@ -104,6 +114,9 @@ pub(crate) fn set_up_site(seed: u64, setup: &mut WorldSetup) -> SiteOperator {
         for project in &mut projects {
             project.shipping.is_routed = true;
         }
+    }
+    if has_server {
+        databases::set_up_server(setup, &mut projects, &mut random);
     }
     SiteOperator::new(random, projects, setup.services.clone())
         .with_cluster_repository(seed >= FIRST_REPOSITORY_SEED)

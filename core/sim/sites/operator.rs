@@ -25,6 +25,7 @@ use quorate_state::{ReleaseFate, State};
 
 use super::commands::OperatorCommand as Kind;
 use super::compose::ComposeProject;
+use super::databases;
 use super::releases::{self, DeployFlags};
 use crate::CoverageEvent;
 use crate::data_choices::list_copies;
@@ -55,13 +56,13 @@ pub(crate) struct SiteOperator {
     opens_consoles: bool,
 }
 
-fn pick<T>(random: &mut SimRandom, items: impl IntoIterator<Item = T>) -> Option<T> {
+pub(super) fn pick<T>(random: &mut SimRandom, items: impl IntoIterator<Item = T>) -> Option<T> {
     let items = Vec::from_iter(items);
     let at = random.draw_index(items.len());
     items.into_iter().nth(at)
 }
 
-fn put_config(name: &str) -> Option<Command> {
+pub(super) fn put_config(name: &str) -> Option<Command> {
     let bytes = b"RESTIC_PASSWORD=a".to_vec();
     let body = Arc::new(ConfigBody { bytes, sealed_by: None, env_syntax: EnvSyntax::Literal });
     Some(Command::ChangeAsset(
@@ -70,7 +71,7 @@ fn put_config(name: &str) -> Option<Command> {
     ))
 }
 
-fn set_repository(place: Option<&str>) -> Command {
+pub(super) fn set_repository(place: Option<&str>) -> Command {
     Command::SetBackupSettings(vec![BackupSetting::Repository(place.map(str::to_owned))])
 }
 
@@ -120,6 +121,10 @@ impl SiteOperator {
         self.begun_projects == self.projects.len()
     }
 
+    fn has_databases(&self) -> bool {
+        self.projects.iter().any(|project| project.own_database.is_some())
+    }
+
     pub(crate) fn next_command(
         &mut self,
         state: &State,
@@ -133,6 +138,18 @@ impl SiteOperator {
             // The secret of the backups has to be there first.
             state.configs.values().next()?;
             return self.begin_project(state, hosts, ctx);
+        }
+        if self.has_databases() {
+            // Most operators watch a way back to its end, or few would get there.
+            if databases::is_going_back(state) && self.random.has_chance(80) {
+                return None;
+            }
+            if self.random.has_chance(45) {
+                let project =
+                    pick(&mut self.random, self.projects.iter_mut().filter(|it| it.own_database.is_some()))?;
+                self.queued.extend(databases::draw_commands(project, state, &mut self.random));
+                return self.queued.pop_front();
+            }
         }
         if ctx.has_releases && self.random.has_chance(40) {
             return self.ship_project(state, ctx);
@@ -174,6 +191,9 @@ impl SiteOperator {
         } else {
             CoverageEvent::Stacks
         });
+        if project.own_database.is_some() {
+            ctx.count_event(CoverageEvent::ProjectsWithDatabases);
+        }
         if specs.iter().any(|spec| spec.state.standby.is_some()) {
             ctx.count_event(CoverageEvent::StacksWithCopies);
         }
@@ -236,8 +256,18 @@ impl SiteOperator {
         if !ctx.has_releases || ctx.now_us < self.next_repair_us {
             return repairs;
         }
+        if self.has_databases() {
+            let needed = databases::list_repairs(state, &self.plain_services);
+            if !needed.is_empty() {
+                self.next_repair_us = ctx.now_us + REPAIR_US;
+            }
+            repairs.extend(needed);
+        }
         for project in self.projects.iter_mut().filter(|project| releases::needs_repair(project, state)) {
             self.next_repair_us = ctx.now_us + REPAIR_US;
+            if project.own_database.is_some() && state.cluster_backup.repository.is_none() {
+                repairs.push(set_repository(Some("/site")));
+            }
             if state.configs.is_empty() {
                 repairs.extend(put_config("backup"));
             }

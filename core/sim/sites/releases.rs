@@ -86,7 +86,7 @@ pub(super) fn draw_repair(
     build_deploy(project, state, DeployFlags { prunes: true, replaces: true, data: None })
 }
 
-fn list_services<'a>(project: &ComposeProject, state: &'a State) -> Vec<&'a ServiceRecord> {
+pub(super) fn list_services<'a>(project: &ComposeProject, state: &'a State) -> Vec<&'a ServiceRecord> {
     let group = project.group();
     state.services.values().filter(|service| service.spec.group == group && !service.deleting).collect()
 }
