@@ -29,6 +29,7 @@ pub struct ChangeTracker {
     data: RecordTable<SlotId, SlotData>,
     copy_trust: RecordTable<SlotId, crate::CopyTrust>,
     copy_histories: RecordTable<SlotId, crate::CopyHistory>,
+    database_versions: RecordTable<ServiceName, crate::DatabaseVersions>,
     patience: RecordTable<SlotId, crate::SlotPatience>,
     open_runs: RecordTable<RunKey, JobRun>,
     node_slots: RecordTable<ServiceName, crate::NodeSlots>,
@@ -126,6 +127,9 @@ impl ChangeTracker {
         self.copy_trust = state.copy_trust.clone();
         changes.slots.extend(state.copy_histories.changed_keys(&self.copy_histories).cloned());
         self.copy_histories = state.copy_histories.clone();
+        let exchanged = state.database_versions.changed_keys(&self.database_versions);
+        changes.slots.extend(exchanged.map(ServiceName::first_slot));
+        self.database_versions = state.database_versions.clone();
         changes.slots.extend(state.patience.changed_keys(&self.patience).cloned());
         self.patience = state.patience.clone();
         self.services = state.services.clone();
