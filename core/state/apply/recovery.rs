@@ -99,6 +99,8 @@ impl EntryApplier<'_> {
         self.keep_leaving_survivors(&survivors);
         self.recover_data();
         self.recover_database_versions();
+        // In the part of the log that is lost, a rotation may have closed the login that is recorded here.
+        self.state.doubt_project_databases(None);
         self.lapse_with_recovery();
         self.recover_primaries();
         self.recover_jobs();
