@@ -17,6 +17,7 @@ use quorate_state::command::{Command, ExistingData, ReleaseOrder};
 use quorate_state::{Reply, State, VersionRecord, codec};
 use tokio::time::Instant;
 
+use crate::generated_passwords::MissingPasswords;
 use crate::lookup::not_found_error;
 use crate::ports::NodeApi;
 use crate::release_orders::{DeployTerms, STEP_PATIENCE, find_release_number};
@@ -127,12 +128,38 @@ pub(super) async fn deploy_text(
     text: &str,
     keep_replicas: bool,
     terms: &DeployTerms,
-    options: WriteOptions,
+    mut options: WriteOptions,
 ) -> Result<WriteResponse, ApiError> {
-    deploy_services(node_api, options, Some(terms), |state| {
-        read_services(node_api, state, text, keep_replicas, terms)
-    })
-    .await
+    let read = |state: &State| read_services(node_api, state, text, keep_replicas, terms);
+    let mut notes = Vec::new();
+    if !MissingPasswords::find(node_api, &node_api.applied_state(), text).is_empty() {
+        // A deploy that would be refused stores no secret.
+        let state = node_api.read_linearizable(read::READ_TIMEOUT).await?;
+        let missing = MissingPasswords::find(node_api, &state, text);
+        let state = missing.assume_stored(state);
+        let (specs, _) = node_api.assets().pin_images(&state, read(&state)?, terms.pull).await;
+        let mut commands = missing.list_stand_ins();
+        commands.extend(deploy_commands(
+            &state,
+            &specs,
+            terms.data.as_ref(),
+            terms.plan_order(&state, &specs),
+        ));
+        operator_access::check_commands(node_api, &commands).await?;
+        if options.expected_plan.is_empty() {
+            let preview = node_api.preview_commands(commands, false).await?;
+            if let Some(rejection) = &preview.rejected {
+                return Err(write::rejection_error(rejection, preview.revision));
+            }
+        } else {
+            what_if::check_expected_plan(node_api, &options, commands).await?;
+            options.expected_plan.clear();
+        }
+        notes = missing.store(node_api).await?;
+    }
+    let mut response = deploy_services(node_api, options, Some(terms), read).await?;
+    response.notes.extend(notes);
+    Ok(response)
 }
 
 /// Starts a stopped service with its saved spec.

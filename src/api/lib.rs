@@ -23,6 +23,7 @@ mod deploy;
 mod earlier_values;
 mod env_notes;
 mod front_notes;
+mod generated_passwords;
 mod gossip;
 mod history;
 mod jobs;

@@ -40,7 +40,7 @@ const DERIVED_KEYS: [&[&str]; 5] = [
 pub(super) const KEYS: &[KeyDoc] = &[
     key("database", "postgres, redis, valkey or mapping", "none", "database: postgres", "Runs PostgreSQL or Redis with a primary, replicas and automatic failover. The file then needs neither spec.command nor primary.hooks").rank(18),
     key("database.kind", "postgres, redis or valkey", "required", "kind: postgres", "The database server, which has to be installed on each host"),
-    key("database.password", "name", "`NAME-password`", "password: db-password", "Secret whose first line is the password of the user postgres, or of Redis's user default"),
+    key("database.password", "name", "`NAME-password`", "password: db-password", "Secret whose first line is the password of the user postgres, or of Redis's user default. A deploy generates a missing `NAME-password` for a new PostgreSQL"),
     key("database.tls", "name", "none", "tls: db-tls", "Secret with the server's private key and certificates, as PEM. Clients and replicas then have to use TLS"),
     key("database.parameters", "mapping", "none", "parameters: {max_connections: 200}", "Parameters of the server. A change reloads PostgreSQL if that suffices, and otherwise restarts the members one by one"),
     key("database.access", "list", "none", "access: [\"host shop app 10.0.0.0/24 scram-sha-256\"]", "Lines of pg_hba.conf, in place of one that admits every user with a password. For Redis, the ACL rules of further users"),

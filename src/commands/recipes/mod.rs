@@ -24,7 +24,6 @@ pub(super) enum Recipe {
     Haproxy(HaproxyArgs),
     /// Run PostgreSQL with a primary, synchronous replicas and automatic failover
     #[command(after_help = "Examples:
-  quorate config put db-password --secret -f password.txt
   quorate recipe postgres | quorate deploy -f - --wait")]
     #[command(mut_arg("name", |arg| arg.required(false).default_value("db")))]
     #[command(mut_arg("port", |arg| arg.required(false).default_value("5432")))]

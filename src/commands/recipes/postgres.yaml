@@ -1,6 +1,6 @@
-# PostgreSQL with one primary and synchronous replicas; see docs/postgresql.md. On each host, and then once:
+# PostgreSQL with one primary and synchronous replicas; see docs/postgresql.md. On each host:
 #   apt install postgresql && systemctl disable --now postgresql
-#   quorate config put @NAME@-password --secret -f FILE
+# The first deploy generates the password of the user postgres, unless the secret @NAME@-password exists.
 # On the cluster's hosts, @NAME@.quorate.internal leads to the primary, and replica.@NAME@.quorate.internal to the replicas.
 name: "@NAME@"
 replicas: @REPLICAS@
