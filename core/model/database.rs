@@ -38,6 +38,13 @@ pub const RESTORED_FOLDER: &str = "restored";
 pub const BACKUP_ACTION: &str = "back-up";
 /// The action that reads a `ClusterRequest` from stdin, and writes the `DatabaseAnswer` to stdout, both as JSON.
 pub const ORDER_ACTION: &str = "order";
+/// The action that runs one of [`CLIENT_PROGRAMS`] as a project's login. It needs nothing of the member.
+pub const CLIENT_ACTION: &str = "client";
+/// What `quorate exec PROJECT` runs in the project's database.
+pub const CLIENT_PROGRAMS: [&str; 4] = ["psql", "pg_dump", "pg_restore", LOAD_PROGRAM];
+/// The command behind `quorate exec PROJECT --load`, and its only option.
+pub const LOAD_PROGRAM: &str = "load-dump";
+pub const REPLACE_OPTION: &str = "--replace";
 /// The action that checks a download. Its stdin is the open folder, and it needs no instance.
 pub const VERIFY_ACTION: &str = "verify";
 

@@ -3,10 +3,12 @@
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
+use std::path::PathBuf;
 
 use clap::Args;
 use futures::{Stream, stream};
 use quorate_host::standard_streams::has_keyboard;
+use quorate_model::database::{LOAD_PROGRAM, REPLACE_OPTION};
 use quorate_model::ids::ServiceName;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::exec_input::Kind as Input;
@@ -27,13 +29,14 @@ const PIECE_BYTES: usize = 64 << 10;
 #[command(after_help = "Examples:
   quorate exec web/0                     open a shell
   quorate exec web/0 -- ls -l
-  quorate exec db -- psql shop < dump.sql
+  quorate exec shop -- psql              open the project's database
+  quorate exec shop --load dump.sql      load a dump into it
   quorate exec shop-web --new            open a shell in a new container
 
 Allow this once with `quorate settings set exec.allow=admin`. The command is recorded in the
 audit trail, and is killed when its instance ends. Exits with the command's exit code.")]
 pub struct ExecArgs {
-    /// Instance, such as web/0, a service with one instance, or a database for its primary
+    /// Instance, such as web/0, a service with one instance, a database for its primary, or a project for psql and pg_dump
     instance: String,
     /// Run in a new container with the service's image, variables and volumes, even if the service is down
     #[arg(long)]
@@ -41,6 +44,12 @@ pub struct ExecArgs {
     /// Take the new container from this release of the service's project
     #[arg(long, value_name = "NUMBER", requires = "new", value_parser = clap::value_parser!(u64).range(1..))]
     release: Option<u64>,
+    /// Load this dump into the project's database, all or nothing; - is standard input
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["new", "tty", "no_stdin", "command"])]
+    load: Option<PathBuf>,
+    /// Let the dump replace the tables that the database has, with their rows
+    #[arg(long, requires = "load")]
+    replace: bool,
     /// Use a terminal; the default if input and output are terminals
     #[arg(short = 't', long)]
     tty: bool,
@@ -82,10 +91,22 @@ fn advise_on_project(name: &str, mut members: Vec<&str>) -> Option<String> {
         .then(|| format!("{name} is a project; name one of its services: {}", members.join(", ")))
 }
 
-async fn connect_to_command(client: &mut ApiClient, args: ExecArgs) -> Result<(), ApiError> {
+async fn connect_to_command(client: &mut ApiClient, mut args: ExecArgs) -> Result<(), ApiError> {
+    if args.load.is_some() {
+        args.no_tty = true;
+        args.command = [LOAD_PROGRAM]
+            .into_iter()
+            .chain(args.replace.then_some(REPLACE_OPTION))
+            .map(str::to_owned)
+            .collect();
+    }
     let has_terminal =
         args.tty || (!args.no_tty && !args.no_stdin && has_keyboard() && io::stdout().is_terminal());
-    let input = open_input(args.no_stdin).map_err(local_error)?;
+    let input = match args.load.filter(|path| path.as_os_str() != "-") {
+        Some(path) => File::open(&path)
+            .map_err(|error| ApiError::usage(format!("cannot read {}: {error}", path.display()), ""))?,
+        None => open_input(args.no_stdin).map_err(local_error)?,
+    };
     let options = client.write_options();
     // Without an instance, a node of an earlier release refuses the call instead of using the running container.
     let (instance, new_container_of) =

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use quorate_model::database::{
-    BACKUP_ACTION, DatabaseKind, MEMBER_ARGUMENT, ORDER_ACTION, STATUS_PAUSE, VERIFY_ACTION,
+    BACKUP_ACTION, CLIENT_ACTION, DatabaseKind, MEMBER_ARGUMENT, ORDER_ACTION, STATUS_PAUSE, VERIFY_ACTION,
 };
 use quorate_model::primary::{HookAnswer, MemberCondition, MemberProblemKind, RESTART_CODE};
 
@@ -55,6 +55,9 @@ fn run_action(kind: &str, action: &str) -> anyhow::Result<ExitCode> {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     let kind =
         DatabaseKind::ALL.into_iter().find(|known| known.name() == kind).context("unknown database")?;
+    if action == CLIENT_ACTION {
+        return postgres::run_client(&Vec::from_iter(std::env::args().skip(4)));
+    }
     if action == VERIFY_ACTION {
         let download = marks::Marks::for_one_run(backup::DOWNLOAD.into());
         match kind {

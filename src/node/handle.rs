@@ -20,6 +20,7 @@ use quorate_model::address::FloatingAddress;
 use quorate_model::ids::{ClusterId, Endpoint, NodeId, RaftId, Revision, ServiceName};
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{FenceTest, Observed, Verdicts};
+use quorate_model::project_database::access::DatabaseAccess;
 use quorate_model::project_database::orders::{DatabaseAnswer, DatabaseRequest};
 use quorate_model::session::SessionId;
 use quorate_model::spec::SpecDefaults;
@@ -128,6 +129,13 @@ impl NodeApi for NodeHandle {
 
     fn record_denial(&self, holder: &str, what: &str, why: &str) {
         self.0.replica.audit.record_denial(holder, what, why);
+    }
+
+    fn find_database_access(
+        &self,
+        project: quorate_model::ids::GroupName,
+    ) -> BoxFuture<'_, anyhow::Result<DatabaseAccess>> {
+        async move { self.0.find_database_access(&project).await }.boxed()
     }
 
     fn find_exec_host(&self, node: &NodeId) -> anyhow::Result<Box<dyn quorate_api::exec::ExecHost>> {

@@ -19,6 +19,7 @@ mod cut_off;
 mod damaged_files;
 mod data;
 pub mod data_backups;
+mod database_orders;
 mod deleted_data;
 mod deploy_wait;
 mod deploys;

@@ -95,7 +95,12 @@ impl ExecHost for LocalExecHost {
         let (instances, id) = self.admit_order(&order)?;
         let terminal = order.terminal.map(|terminal| (read_term(&terminal), read_window(&terminal)));
         let has_terminal = terminal.is_some();
-        let started = instances.start_exec(&id, ExecCommand { words: order.command, terminal }).await;
+        let command = ExecCommand { words: order.command, terminal };
+        let started = if order.guest_variables.is_empty() {
+            instances.start_exec(&id, command).await
+        } else {
+            instances.start_guest(&id, command, order.guest_variables.into_iter().collect()).await
+        };
         let mut relay =
             ExecRelay::new(started.map_err(|why| ApiError::failed(why, ""))?, inputs, has_terminal);
         Ok(stream::poll_fn(move |context| relay.poll_event(context)).map(event_to_proto).boxed())

@@ -3,6 +3,7 @@
 
 mod local;
 mod one_off;
+mod project_database;
 mod remote;
 
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use quorate_host::ports::{Caller, DEFAULT_SHELL};
 use quorate_model::access::Role;
+use quorate_model::database::LOAD_PROGRAM;
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::exec_host::ExecOrder;
@@ -44,7 +46,12 @@ impl ExecService for ExecApi {
         };
         check_command(&start.command)?;
         let state = self.0.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
-        let outputs = if start.new_container_of.is_empty() {
+        let outputs = if let Some(target) = project_database::find_target(&state, &start) {
+            project_database::run_client(&*self.0, &state, target, start, until_error(inputs)).await?
+        } else if start.command.first().is_some_and(|program| program == LOAD_PROGRAM) {
+            let why = format!("{:.70} is no project with a database of its own", start.instance);
+            return Err(ApiError::rejected(why, "give it one with `x-quorate: {database: SERVER}`").into());
+        } else if start.new_container_of.is_empty() {
             run_in_instance(&*self.0, &state, start, until_error(inputs)).await?
         } else {
             one_off::run_in_new_container(self.0.clone(), &state, start, until_error(inputs)).await?

@@ -13,6 +13,7 @@ use quorate_model::ids::{
     ClusterId, Endpoint, Epoch, NodeId, RaftId, RequestId, Revision, ServiceName, SlotId,
 };
 use quorate_model::observation::FenceTest;
+use quorate_model::project_database::access::DatabaseAccess;
 use quorate_model::project_database::orders::{DatabaseAnswer, DatabaseRequest};
 use quorate_model::session::SessionId;
 use quorate_model::spec::SpecDefaults;
@@ -174,6 +175,12 @@ pub trait NodeApi: Send + Sync + 'static {
 
     /// Returns the way to run commands in the instances of a node.
     fn find_exec_host(&self, node: &NodeId) -> anyhow::Result<Box<dyn super::ExecHost>>;
+
+    /// How a client logs in to the database that this project owns.
+    fn find_database_access(
+        &self,
+        project: quorate_model::ids::GroupName,
+    ) -> BoxFuture<'_, anyhow::Result<DatabaseAccess>>;
 
     /// Lists the services of which the nodes report data, as far as this node has heard.
     fn list_reported_data(&self, state: &State) -> ReportedData;

@@ -7,6 +7,7 @@
 mod access;
 mod archive;
 mod backup;
+mod client;
 mod clients;
 mod damage;
 mod election;
@@ -33,6 +34,7 @@ mod wal;
 use std::process::ExitCode;
 
 pub use backup::verify_base_backup;
+pub use client::run_client;
 pub use files::Postgres;
 pub use programs::has_server;
 pub use projects::answer_order;

@@ -57,6 +57,10 @@ impl Programs {
     /// Finds the version that made these data, or without data the preferred one.
     pub fn find(data: &Marks) -> anyhow::Result<Self> {
         let needed = data.read_text("PG_VERSION")?.map(|text| text.trim().parse::<u32>().unwrap_or(0));
+        Self::find_version(needed)
+    }
+
+    pub fn find_version(needed: Option<u32>) -> anyhow::Result<Self> {
         ensure!(
             needed.is_none_or(|version| version >= OLDEST_VERSION),
             "these data are older than PostgreSQL {OLDEST_VERSION}; upgrade them with pg_upgrade first"

@@ -7,6 +7,7 @@
 
 mod native;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,13 +110,34 @@ impl InstanceExec for InstancesShared {
         id: &'a InstanceId,
         command: ExecCommand,
     ) -> BoxFuture<'a, Result<RunningExec, String>> {
+        self.start_command(id, command, None)
+    }
+
+    fn start_guest<'a>(
+        &'a self,
+        id: &'a InstanceId,
+        command: ExecCommand,
+        variables: BTreeMap<String, String>,
+    ) -> BoxFuture<'a, Result<RunningExec, String>> {
+        self.start_command(id, command, Some(variables))
+    }
+}
+
+impl InstancesShared {
+    fn start_command<'a>(
+        &'a self,
+        id: &'a InstanceId,
+        command: ExecCommand,
+        guest: Option<BTreeMap<String, String>>,
+    ) -> BoxFuture<'a, Result<RunningExec, String>> {
         async move {
             let start = self.find_exec_target(id)?;
             let (run, main) = self.find_running(id)?;
             let kind = start.spec.workload.executor_kind();
             let starting = match self.engines.iter().find(|engine| engine.kind() == kind) {
+                Some(_) if guest.is_some() => return Err(format!("{} is no native process", id.slot)),
                 Some(engine) => engine.executor.start_exec(&self.owner, &run, command),
-                None => native::start_command(self, start, main, command).boxed(),
+                None => native::start_command(self, start, main, command, guest).boxed(),
             };
             let started = tokio::time::timeout(START_TIMEOUT, starting).await;
             let running = started

@@ -1,5 +1,6 @@
 //! Starts a command beside a native process, with that process's account, folder, environment and control group.
 
+use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::fs::File;
 use std::io;
@@ -7,6 +8,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -45,11 +47,12 @@ pub(super) async fn start_command(
     start: StartInstance,
     main: KnownProcess,
     command: ExecCommand,
+    guest: Option<BTreeMap<String, String>>,
 ) -> Result<RunningExec, String> {
     let has_cgroups = shared.lock_inventory().can_make_cgroups();
     let cgroup = has_cgroups.then(|| CgroupNames::new(&shared.owner).cgroup_path(&start.id.slot, false));
     let target =
-        NativeTarget { layout: shared.layout.clone(), node: shared.node.clone(), start, main, cgroup };
+        NativeTarget { layout: shared.layout.clone(), node: shared.node.clone(), start, main, cgroup, guest };
     // The start blocks for as long as the instance's group is frozen.
     let started = tokio::task::spawn_blocking(move || target.spawn(&command)).await;
     started.map_err(|error| error.to_string())?.map_err(|error| format!("{error:#}"))
@@ -61,6 +64,21 @@ struct NativeTarget {
     start: StartInstance,
     main: KnownProcess,
     cgroup: Option<String>,
+    /// The variables of a command that runs without the instance's account.
+    guest: Option<BTreeMap<String, String>>,
+}
+
+/// Processes with the same id can read one another's variables, so guests take turns with ids that systemd leaves unused.
+fn choose_guest_account() -> anyhow::Result<Account> {
+    const FIRST_ID: u32 = 60_800;
+    const IDS: u32 = 380;
+    static COUNT: AtomicU32 = AtomicU32::new(0);
+    ensure!(
+        rustix::process::geteuid().is_root(),
+        "only a node that runs as root can keep a command from the server's files"
+    );
+    let uid = FIRST_ID + COUNT.fetch_add(1, Ordering::Relaxed) % IDS;
+    Ok(Account { name: uid.to_string(), uid, gid: uid, groups: vec![uid], home: "/nonexistent".to_owned() })
 }
 
 impl NativeTarget {
@@ -68,19 +86,21 @@ impl NativeTarget {
         let (program, arguments) = exec.words.split_first().context("the command is empty")?;
         let workload = &self.start.spec.workload;
         let account = match workload.host_user() {
+            _ if self.guest.is_some() => choose_guest_account()?,
             Some(name) => Account::find(name)?.with_context(|| format!("there is no account {name:?}"))?,
             None => Account::current()?,
         };
-        let folder = workload
+        let mut folder = workload
             .working_dir()
             .map_or_else(|| self.layout.instance_dir(&self.start.id.slot), PathBuf::from);
+        let mut variables = process_environment(&self.layout, &self.node, &self.start, &account);
+        if let Some(guest) = &self.guest {
+            folder = PathBuf::from("/");
+            variables.retain(|name, _| ["PATH", "LANG", "HOME"].contains(&name.as_str()));
+            variables.extend(guest.clone());
+        }
         let mut command = Command::new(program);
-        command.args(arguments).env_clear().envs(process_environment(
-            &self.layout,
-            &self.node,
-            &self.start,
-            &account,
-        ));
+        command.args(arguments).env_clear().envs(variables);
         let ends = match &exec.terminal {
             Some((term, window)) => attach_terminal(command.env("TERM", term), *window, &account)?,
             None => attach_pipes(&mut command, &account)?,

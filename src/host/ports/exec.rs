@@ -1,5 +1,6 @@
 //! An operator's command inside of a running instance, whatever runs that instance.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 
 use bytes::Bytes;
@@ -54,5 +55,12 @@ pub trait InstanceExec: Send + Sync {
         &'a self,
         id: &'a InstanceId,
         command: ExecCommand,
+    ) -> BoxFuture<'a, Result<RunningExec, String>>;
+    /// Like `start_exec` beside a native process, but with these variables, and under an id that has no account.
+    fn start_guest<'a>(
+        &'a self,
+        id: &'a InstanceId,
+        command: ExecCommand,
+        variables: BTreeMap<String, String>,
     ) -> BoxFuture<'a, Result<RunningExec, String>>;
 }
