@@ -105,7 +105,11 @@ fn find_data(act: &Act, world: &SimWorld) -> Option<(SlotData, bool, Option<Data
         return None;
     };
     let state = newest_state(&world.hosts, &world.ctx)?;
-    Some((state.data.get(slot)?.clone(), state.find_reverted_home(slot).is_some(), state.find_wanted_database(slot)))
+    Some((
+        state.data.get(slot)?.clone(),
+        state.find_reverted_home(slot).is_some(),
+        state.find_wanted_database(slot),
+    ))
 }
 
 fn is_purpose_reached(act: &Act, state: &State, reading: &Reading) -> bool {

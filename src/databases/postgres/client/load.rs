@@ -49,7 +49,7 @@ fn is_archive(start: &[u8]) -> anyhow::Result<bool> {
     ensure!(!start.is_empty(), "the dump is empty");
     ensure!(
         !start.starts_with(b"\x1f\x8b"),
-        "the dump is compressed; pipe it through gunzip, and load - in place of its name"
+        "the dump is compressed; pipe it through gunzip into `--load -`"
     );
     Ok(start.starts_with(b"PGDMP") || start.starts_with(b"toc.dat\0"))
 }
