@@ -9,17 +9,15 @@ The list `guides,NAME,..` follows whole guides instead. That run continues after
 
 import contextlib
 import doctest
-import shutil
 import sys
 import traceback
-from pathlib import Path
 
 import transcript
 from growth import join, lose_first_host
 from guides import choose_guides, follow_guide
-from hosts import SHARED, Failure, say, site
+from hosts import Failure, say
 from one_host import leave, open_console, release_with_key, start
-from reader import Reader
+from reader import prepare_reader
 from speed import measure_releases
 
 PARTS = {
@@ -40,14 +38,6 @@ def choose_parts(named: str) -> list[str]:
     if chosen & {"speed", "grow"}:
         chosen.add("join")
     return [name for name in PARTS if name in chosen]
-
-
-def prepare_reader(guides: str, parts_folder: str) -> Reader:
-    shutil.copytree(f"{parts_folder}/site-laptop", SHARED / "site-laptop")
-    shutil.copy(f"{parts_folder}/site/images/busybox.tar", SHARED)
-    # Only ufw stands between the laptop and the hosts.
-    site("router", "nft", 'insert rule ip provider firewall iifname "public*" oifname "public*" accept')
-    return Reader(Path(guides).with_name("guides"))
 
 
 def main() -> None:

@@ -41,7 +41,7 @@ def release_with_key(reader: Reader) -> None:
     type_on(1, "mkdir /srv/letters")
     mounting = reader.files["compose.yaml"].replace("uploads:/uploads", "uploads:/uploads, /srv/letters:/letters:ro")
     # With standby copies, nobody may mount a folder that only one host has.
-    mounting = mounting.partition("\nx-quorate:")[0] + "\n"
+    mounting = mounting.replace(", copies: 1, max_loss: 5m", "")
     reader.check_refused(line, {"compose.yaml": mounting}, "mounted paths and external volumes of shop-web")
     # An admin's plan accepts the same commit, so the key was the reason.
     reader.laptop.run("git archive HEAD | ssh n1 sudo quorate plan -")

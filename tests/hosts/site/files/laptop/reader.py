@@ -1,6 +1,7 @@
 """The guides' reader, with a laptop, rented hosts and a receiver of notifications."""
 
 import re
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -72,7 +73,9 @@ class Reader:
             text = file.apply_to(site("on", 1, "cat", file.name)) if file.is_edit else file.content
             site("on", 1, "install", "-D", "-m", "644", "/dev/stdin", file.name, text=text)
         else:
-            self.files[file.name] = file.apply_to(self.files[file.name]) if file.is_edit else adapt_to_site(file.content)
+            # Git may have changed the file since it was saved.
+            path = self.laptop.repository / file.name
+            self.files[file.name] = file.apply_to(path.read_text()) if file.is_edit else adapt_to_site(file.content)
             write_files(self.laptop.repository, {file.name: self.files[file.name]})
 
     def check_served(self) -> bool:
@@ -109,3 +112,11 @@ class Reader:
         after = look()
         assert after == before, f"a refused deploy changed {before} to {after}"
         self.check_served()
+
+
+def prepare_reader(guides: str, parts_folder: str) -> Reader:
+    shutil.copytree(f"{parts_folder}/site-laptop", SHARED / "site-laptop")
+    shutil.copy(f"{parts_folder}/site/images/busybox.tar", SHARED)
+    # Only ufw stands between the laptop and the hosts.
+    site("router", "nft", 'insert rule ip provider firewall iifname "public*" oifname "public*" accept')
+    return Reader(Path(guides).with_name("guides"))
