@@ -1,11 +1,13 @@
 """The judge. After each step, every function with `@check` gets the settled Turn, and yields what is wrong."""
 
 import time
+from collections.abc import Iterator
 
 from accounts import check_messages
 from hosts import HOSTS, Failure, await_true, say
 from owner import DATA_OF
 from project import APPLICATIONS
+from turn import Turn
 from witness import EXCLUSIVE, REPLICATED, is_all_clear, list_processes
 
 TIME_TO_NOTICE = 30
@@ -13,6 +15,8 @@ TIME_TO_CALM_DOWN = 150
 CHECKS = []
 # The writes and double runs that an earlier step has answered for.
 judged = set()
+# The shop's rows after the last step.
+known_orders: dict[str, str] = {}
 
 
 def check(function):
@@ -39,6 +43,18 @@ def acknowledged_writes_are_there(turn):
             yield f"{name} lost {len(lost)} writes, and `quorate state` did not say that data were left behind"
         elif lost:
             say(f"  {name} lost {len(lost)} writes, as this step allows")
+
+
+@check
+def the_shop_keeps_its_rows(turn: Turn) -> Iterator[str]:
+    """The shop writes a lost row again, but with a later time."""
+    if not turn.owner.project.has_database:
+        return
+    orders = turn.owner.await_orders(turn.pages["shop"][0].keys)
+    if lost := [key for key, noted in known_orders.items() if orders.get(key) != noted]:
+        yield f"the shop's database lost {len(lost)} rows of earlier steps, the first of them {min(lost)}"
+    known_orders.clear()
+    known_orders.update(orders)
 
 
 @check

@@ -52,6 +52,7 @@ def read_secret() -> str:
 def read_contents(owner: Owner) -> Contents:
     found = {
         "the table visits": type_on(1, f"{PSQL} -c 'table visits'"),
+        "the rows of the shop": "\n".join(map(str, owner.read_orders().items())),
         "the list in Redis": type_on(1, f"{REDIS} lrange marks 0 -1"),
         "./data of album": read_tree(ALBUM_HOST, ALBUM, "data"),
         "the secret of web": read_secret(),
@@ -87,6 +88,7 @@ def back_up_all(turn: Turn) -> Contents:
     owner = turn.owner
     began = time.time()
     owner.add_marks()
+    owner.await_orders(await_true("the shop answers", lambda: fetch(1, "shop")).keys)
     # A changed configuration makes a snapshot of the cluster due.
     owner.quorate(f"config put mark -f - <<<{began}")
     do_together(owner.quorate, [f"backups {name} --now" for name in WITH_DATA])

@@ -48,7 +48,7 @@ def type_on(host, line):
     return said
 
 
-def await_true(what, look, seconds=PATIENCE):
+def await_true(what, look, seconds=PATIENCE, pause=1):
     """Returns the first true value of `look`, which may raise a Failure to say what is missing."""
     deadline = time.monotonic() + seconds
     while True:
@@ -60,7 +60,7 @@ def await_true(what, look, seconds=PATIENCE):
             seen = f"; last seen: {failure}"
         if time.monotonic() > deadline:
             raise Failure(f"not within {seconds:.0f} s: {what}{seen}")
-        time.sleep(1)
+        time.sleep(pause)
 
 
 def do_together(act, items):

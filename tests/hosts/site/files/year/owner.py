@@ -16,6 +16,9 @@ PSQL = "PGPASSWORD=site PGCONNECT_TIMEOUT=5 psql -h db.quorate.internal -U postg
 REDIS = "REDISCLI_AUTH=site timeout 10 redis-cli -e -h redis.quorate.internal"
 ADD_PHOTO = """mkdir -p /data/$0/empty; cd /data/$0; head -c 300000 /dev/urandom >"a photo"; ln -s "a photo" cover
 chown 33:33 "a photo"; chmod 640 "a photo"; echo $0 >>/data/index; echo $0 >/thumbnails/$0"""
+PACK_PSQL = """cp busybox.tar psql.tar; programs=$(echo /usr/lib/postgresql/*/bin)
+tar -rf psql.tar -C $programs --transform 's|^|usr/bin/|' psql
+ldd $programs/psql | grep -o '/[^ ]*' | sed -E 's|^(/usr)?/|usr/|' | tar -rhf psql.tar -C / -T -"""
 FRONT_RECIPE = "caddy --acme-ca https://10.61.1.4:14000/dir"
 # The folder with the package of the last release, if the site begins on that.
 OLD_PACKAGES = os.environ.get("QUORATE_OLD_PACKAGES")
@@ -27,7 +30,7 @@ class Owner:
     def __init__(self, has_tunnel):
         self.has_tunnel = has_tunnel
         self.is_on_old_release = bool(OLD_PACKAGES)
-        self.project = Project()
+        self.project = Project(has_database=not OLD_PACKAGES)
         self.off = set()
         self.cut_off = set()
         # Each loss of power, with its host and time.
@@ -92,7 +95,21 @@ class Owner:
 
     def build_image(self):
         """Makes the shop's image on one host. Quorate has to bring it to the others."""
-        make_image(self.choose_desk(), "shop", self.project.releases["shop"])
+        make_image(self.choose_desk(), "shop", self.project.releases["shop"], "psql.tar")
+
+    def read_orders(self) -> dict[str, str]:
+        """Returns when each write to the shop got its row."""
+        type_on(self.choose_desk(), f"{PSQL} -d shop -c 'select key, noted from orders' >orders.txt")
+        return dict(line.split("|") for line in (SHARED / "orders.txt").read_text().splitlines())
+
+    def await_orders(self, keys: set[str]) -> dict[str, str]:
+        def read() -> dict[str, str]:
+            orders = self.read_orders()
+            if missing := keys - orders.keys():
+                raise Failure(f"{len(missing)} have none, the first of them {min(missing)}")
+            return orders
+
+        return await_true("the shop gives its writes their rows", read, 60)
 
     def deploy_album(self) -> None:
         make_image(ALBUM_HOST, "album", 0)
@@ -172,6 +189,7 @@ class Owner:
         if not self.is_on_old_release:
             self.set_receiver()
         self.set_repository()
+        type_on(1, PACK_PSQL)
         self.build_image()
         do_together(self.deploy_recipe, ["postgres", "redis", FRONT_RECIPE])
         do_together(self.deploy, APPLICATIONS)
@@ -214,10 +232,10 @@ class Owner:
         return {(row["service"], json.dumps(entry, sort_keys=True)) for row in rows for entry in row.get("displaced", [])}
 
 
-def make_image(host: int, name: str, release: int) -> None:
+def make_image(host: int, name: str, release: int, files: str = "busybox.tar") -> None:
     """The site has no registry, so the owner keeps each image in a file."""
     image = f"{name}:{release}"
-    type_on(host, f"docker import -c 'ENV RELEASE={release}' busybox.tar {image}; docker save {image} >{image}.tar")
+    type_on(host, f"docker import -c 'ENV RELEASE={release}' {files} {image}; docker save {image} >{image}.tar")
 
 
 def add_records(name: str, addresses: list[str]) -> None:

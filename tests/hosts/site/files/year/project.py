@@ -1,7 +1,7 @@
 """What the site's owner deploys. Each application takes writes at https://NAME.example.
 
 web     the tutorial's two replicas, whose data are in PostgreSQL
-shop    the tutorial's Compose stack with a standby copy and backups, and a worker that shares its volume
+shop    the tutorial's Compose stack with a standby copy, backups and its own database, and a worker that shares its volume
 notes   a process with a standby copy and the default `max_loss`, so it waits for its host
 
 Two more have no visitors, and get their writes from the owner: Redis, and `album`, a Compose project with a folder ./data.
@@ -44,6 +44,10 @@ class Project:
     is_shop_slow: bool = False
     is_shop_crashing: bool = False
     token: str = "token-0"
+    # The last release does not know the key.
+    has_database: bool = True
+    # The SQL of a step, before which the release takes a backup.
+    migration: str | None = None
 
     def describe_web(self):
         return {
@@ -68,14 +72,22 @@ class Project:
         web["environment"] = {"TOKEN": "${TOKEN}"} | ({"DELAY": "1"} if self.is_shop_slow else {})
         if self.is_shop_crashing:
             web["command"] = "sh -c 'exit 1'"
+        keys = {"database": "db"} if self.has_database else {}
+        steps = {}
+        if self.migration:
+            keys["before_release"] = "backup"
+            command = ["sh", "-c", 'psql "$$DATABASE_URL" -c "$$0"', self.migration]
+            steps["migrate"] = {"image": common["image"], "restart": "no", "command": command}
+            web["depends_on"] = {"migrate": {"condition": "service_completed_successfully"}}
         return {
             "name": "shop",
             "services": {
+                **steps,
                 "web": {**common, **web, "x-quorate": {"host": "shop.example"}},
                 self.worker: {**common, "command": "sleep 365d", "volumes": [mount]},
             },
             "volumes": {self.volume: {} if self.volume == "orders" else {"x-quorate": {"was": "orders"}}},
-            "x-quorate": {"copies": 1, "max_loss": f"{MAX_LOSS_SECONDS}s"},
+            "x-quorate": {"copies": 1, "max_loss": f"{MAX_LOSS_SECONDS}s", **keys},
         }
 
     def describe_notes(self):

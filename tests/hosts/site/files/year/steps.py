@@ -309,16 +309,59 @@ def cut_all(turn):
     await_outage(turn, "web")
 
 
+def go_back(turn: Turn, command: str) -> None:
+    """The shop returns to a backup that it has just made, and has to give up a later write with its row."""
+    turn.witness.await_writes("shop", count=2)
+    mistake = turn.witness.writes["shop"][-1]
+    rows = f"{PSQL} -d shop -c \"select key from orders where key = '{mistake.key}'\""
+    await_true("the write has its row", lambda: type_on(1, rows))
+    turn.owner.quorate(f"{command} --confirm shop {WAIT}")
+    turn.known_losses.add(DATA_OF["shop"])
+    if mistake.key in await_true("the shop answers", lambda: fetch(1, "shop")).keys or type_on(1, rows):
+        turn.report("the restored shop has a write that came after its backup")
+
+
 @step()
 def restore(turn):
     turn.allow_loss("shop", time.time())
     turn.owner.quorate("backups shop --now")
-    turn.witness.await_writes("shop", count=2)
-    mistake = turn.witness.writes["shop"][-1]
-    turn.owner.quorate(f"state shop --restore latest --confirm shop {WAIT}")
-    turn.known_losses.add(DATA_OF["shop"])
-    if mistake.key in await_true("the shop answers", lambda: fetch(1, "shop")).keys:
-        turn.report("the restored shop has a write that came after its backup")
+    go_back(turn, "state shop --restore latest")
+
+
+@step()
+def undo_migration(turn: Turn) -> None:
+    """The judge finds out whether the column is back with its values."""
+    project = turn.owner.project
+    earlier = project.releases["shop"]
+    began = time.time()
+    project.migration = "alter table orders drop column noted"
+    try:
+        release(turn, "shop")
+    finally:
+        project.migration = None
+    if type_on(1, f"{PSQL} -d shop -c 'table orders limit 1'").count("|"):
+        turn.report("the migration has not dropped its column")
+    turn.allow_loss("shop", began)
+    go_back(turn, "rollback shop --with-data")
+    project.releases["shop"] = earlier
+
+
+@step()
+def rotate_password(turn: Turn) -> None:
+    """The judge finds out whether the shop can log in afterwards."""
+
+    def read_addresses() -> set[bytes]:
+        variables = [read_proc(process.pid, "environ") for process in list_processes() if process.program == "shop"]
+        return {word for words in variables for word in words.split() if word.startswith(b"DATABASE_URL=")}
+
+    before = read_addresses()
+    turn.owner.quorate(f"restart shop --new-password {WAIT}")
+    turn.witness.await_writes("shop")
+    after = read_addresses()
+    if not after or after & before:
+        turn.report("after the rotation, the shop has no new password")
+    if failed := sum(request.sent >= turn.began for request in failed_requests):
+        turn.report(f"the rotation failed {failed} requests")
 
 
 @step()

@@ -34,6 +34,7 @@ def upgrade(turn: Turn) -> None:
     owner.quorate(f"restart front {WAIT}")
     say(owner.quorate("version --finish-upgrade"))
     owner.is_on_old_release = False
+    owner.project.has_database = True
 
     owner.deploy_album_file()
     for application in APPLICATIONS:
