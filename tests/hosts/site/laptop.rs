@@ -5,7 +5,7 @@ use quorate_rig::unit_host::parts;
 
 use super::scripted::run_script;
 
-const GUIDES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides");
+pub(super) const GUIDES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides");
 
 fn follow_guides(chosen: &str) {
     let folder = parts();

@@ -8,6 +8,7 @@
 mod alerts;
 mod availability;
 mod by_hand;
+mod database;
 mod front;
 mod honesty;
 mod incidents;

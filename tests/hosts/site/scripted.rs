@@ -21,7 +21,8 @@ pub(super) fn run_script(script: &str, arguments: &[&str], files: &[(PathBuf, &s
     println!("all commands and failed requests go to {}", fleet.shared("record.log").display());
 
     let mut command = Command::new(fleet.shared(script));
-    command.args(arguments).env("PYTHONPATH", fleet.shared("year"));
+    let modules = std::env::join_paths(["year", "laptop", ""].map(|folder| fleet.shared(folder))).unwrap();
+    command.args(arguments).env("PYTHONPATH", modules);
     let mut running = Bystander(fleet.lab.within(OUTSIDE, || command.spawn()).unwrap());
     // Each wait of the script has its own limit.
     let status = await_within(Duration::MAX, "the script ends", || {

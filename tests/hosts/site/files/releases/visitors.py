@@ -22,12 +22,12 @@ FORM = '--part\r\nContent-Disposition: form-data; name="file"; filename="{name}"
 class Browser(http.client.HTTPConnection):
     """A connection to the front of one host."""
 
-    def __init__(self, front: int) -> None:
-        super().__init__("shop.example")
+    def __init__(self, front: int, name: str = "shop.example", patience: float = TIMEOUT) -> None:
+        super().__init__(name, timeout=patience)
         self.front = front
 
     def connect(self) -> None:
-        plain = socket.create_connection((f"10.61.1.{self.front}", 443), TIMEOUT)
+        plain = socket.create_connection((f"10.61.1.{self.front}", 443), self.timeout)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.sock = TRUST.wrap_socket(plain, server_hostname=self.host)
 
