@@ -494,7 +494,16 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
             .is_some_and(|it| !it.awaits_exchange && !it.replaced.is_empty())
             && !data.is_reverted() =>
         {
-            format!("{instance} keeps its current data, and its replaced database will be erased")
+            // Whoever is just too late to cancel a restore must not erase the way back instead.
+            let what =
+                format!("{instance} keeps its current data, and its replaced databases will be erased");
+            confirm(
+                instance,
+                args.confirm.as_deref(),
+                std::slice::from_ref(&what),
+                "This cannot be undone.",
+            )?;
+            what
         }
         None if data.is_reverted() => {
             format!("{instance} keeps its reverted data, and loses every write since the snapshot")

@@ -237,7 +237,7 @@ impl EntryApplier<'_> {
             return Ok(Reply::Accepted);
         }
         let reply = self.keep_data_with_steps(slot)?;
-        if is_undecided || record.replaced.is_empty() {
+        if is_undecided || record.is_unsettled() || record.replaced.is_empty() {
             return Ok(reply);
         }
         self.update_versions(slot, |record| {

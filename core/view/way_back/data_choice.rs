@@ -201,7 +201,10 @@ fn list_hosted_projects(state: &State, server: &PlannedData) -> Vec<PlannedData>
     for slot in state.stacks.keys().map(|owner| owner.first_slot()) {
         if state.find_stack_database(&slot).is_some_and(|database| database.server == server.owner.service) {
             data.push(server.at_path(&format!("the database of the project {}", slot.service.stack_name())));
-            data.push(PlannedData::new(&slot, PlannedSource::Newest, state.find_data_node(&slot)));
+            data.push(
+                PlannedData::new(&slot, PlannedSource::Newest, state.find_data_node(&slot))
+                    .at_path("the files"),
+            );
         }
     }
     data

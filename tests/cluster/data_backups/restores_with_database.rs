@@ -113,7 +113,8 @@ fn a_project_is_restored_with_its_database_and_can_return_while_its_neighbour_ke
     cluster.expect_text(&format!("state shop --use-database {version} --confirm shop --wait"), "will get");
     assert_eq!(read_notes(&cluster, "shop"), ["later", "restored"]);
 
-    cluster.expect_text("state shop --keep", "will be erased");
+    cluster.expect_failure("state shop --keep", "confirmation is required");
+    cluster.expect_text("state shop --keep --confirm shop", "will be erased");
     await_some("only the live databases are left", || {
         let sql =
             "select string_agg(datname, ' ' order by datname) from pg_database where datname ~ 'shop|blog'";
