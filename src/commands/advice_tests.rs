@@ -12,7 +12,7 @@ use super::Cli;
 use super::help_examples::{HELP_EXAMPLES, build_command_with_examples};
 
 /// The values to try for a placeholder such as `{node}` or `FILE`. One of them fits each argument.
-const VALUES: [&str; 6] = ["n1", "1", "1h", "127.0.0.1:7000", "viewer", "1f0c77ab"];
+const VALUES: [&str; 7] = ["n1", "1", "1h", "127.0.0.1:7000", "viewer", "1f0c77ab", "1.42"];
 /// Mentions that cannot be checked: two names of formats, an option that is filled in, and a file that has to exist.
 const UNCHECKED: [&str; 4] = ["snapshot 1", "gossip 1", "state {} {option}", "gossip run --handler"];
 /// Marks the position of a placeholder in a command's words.
