@@ -113,6 +113,7 @@ fn list_tasks(record: &ProjectDatabaseRecord, primary: Token) -> Vec<DatabaseTas
         DatabaseTenure::Owned => {}
         DatabaseTenure::Deleted(_) => return Vec::new(),
         DatabaseTenure::Purging => return vec![DatabaseTask::Purge],
+        DatabaseTenure::Disowning => return vec![DatabaseTask::Disown],
     }
     let has_roles = record.checked_by == Some(primary);
     let mut tasks = Vec::new();

@@ -78,6 +78,11 @@ impl State {
                     .push(format!("{database} will be erased first, and then created again"));
             }
             DatabaseTenure::Purging => return forecast.warnings.push(format!("{database} will be erased")),
+            DatabaseTenure::Disowning => {
+                return forecast.news.push(format!(
+                    "{database} will stay there without an owner and without backups of its own"
+                ));
+            }
             DatabaseTenure::Owned => {}
         }
         let returns = matches!(earlier_tenure, Some(DatabaseTenure::Deleted(_)));

@@ -80,7 +80,10 @@ impl State {
         Some(match (old.first(), self.find_changing_database_user(project).filter(|_| is_opening)) {
             (Some(slot), _) => RotationWait::Replacing((*slot).clone()),
             (None, Some(user)) => RotationWait::Change(user.clone()),
-            (None, None) => RotationWait::Server(self.explain_unready_database(project, record)),
+            (None, None) => match self.explain_unready_database(project, record) {
+                DatabaseWait::Preparing { server, .. } => RotationWait::Logins(server),
+                wait => RotationWait::Server(wait),
+            },
         })
     }
 
@@ -121,7 +124,7 @@ impl State {
         let project = project.clone();
         let server = record.wanted.server.clone();
         let name = record.wanted.name.clone();
-        if matches!(record.tenure, DatabaseTenure::Deleted(_)) {
+        if matches!(record.tenure, DatabaseTenure::Deleted(_) | DatabaseTenure::Disowning) {
             DatabaseWait::NotOwned(project)
         } else if self.find_writable_primary(&server).is_none() {
             DatabaseWait::NoPrimary { server, name }
@@ -130,7 +133,9 @@ impl State {
         } else if record.tenure == DatabaseTenure::Purging {
             DatabaseWait::Purging { server, name }
         } else if record.presence == DatabasePresence::Missing {
-            DatabaseWait::Missing { project, server, name }
+            let stack = project.name_whole().map(|owner| owner.first_slot());
+            let has_backups = stack.is_some_and(|slot| self.backup_policy(&slot).is_some());
+            DatabaseWait::Missing { project, server, name, has_backups }
         } else {
             DatabaseWait::Preparing { server, name }
         }

@@ -10,7 +10,7 @@ use quorate_view::{ClusterView, ServiceProgress};
 use crate::client::ApiClient;
 use crate::report::report_write;
 use crate::state_confirm::confirm;
-use crate::wait::WaitArgs;
+use crate::wait::{WaitArgs, WaitGoal};
 
 pub(super) fn build_change(project: &str, action: DatabaseAction) -> Change {
     let request =
@@ -29,15 +29,33 @@ pub(super) async fn decide(
     let what = if is_emptied {
         format!("{project} will continue with an empty database")
     } else {
-        format!("{project} gives up its database, which stays in its server")
+        format!("{project} gives up its database")
     };
     if is_emptied {
         confirm(project, confirmed, std::slice::from_ref(&what), "Its steps will run again.")?;
     }
     let answer = client.submit(build_change(project, action)).await?;
     let revision = answer.revision;
+    if !is_emptied {
+        return report_write(
+            client,
+            &what,
+            answer,
+            Some((wait, WaitGoal::DatabaseDisowned(project.to_owned()))),
+        )
+        .await;
+    }
     report_write(client, &what, answer, None).await?;
-    if is_emptied { crate::stacks::wait_for_members(client, wait, project, revision).await } else { Ok(()) }
+    crate::stacks::wait_for_members(client, wait, project, revision).await
+}
+
+pub(super) fn disowning_progress(view: &ClusterView, project: &str) -> ServiceProgress {
+    match view.find_owned_database(project).filter(|database| database.disowning) {
+        Some(database) => {
+            ServiceProgress::Doing(format!("{} has yet to release {}", database.server, database.name))
+        }
+        None => ServiceProgress::Done("any project may adopt the database now".to_owned()),
+    }
 }
 
 pub(super) fn rotation_progress(view: &ClusterView, project: &str) -> ServiceProgress {

@@ -67,6 +67,7 @@ pub(super) enum WaitGoal {
     DatabaseRestored(String),
     /// The server of this project's database refuses the old password.
     PasswordRotated(String),
+    DatabaseDisowned(String),
     /// The service has its next primary, on this node if one is named.
     SwitchedOver(String, Option<String>),
 }
@@ -76,7 +77,7 @@ impl WaitGoal {
     fn select_rows(&self) -> ViewSelection {
         let operations = ViewSelection::of_tables(&[ViewTable::Operations]).with_nodes();
         match self {
-            Self::None | Self::PasswordRotated(_) => ViewSelection::default(),
+            Self::None | Self::PasswordRotated(_) | Self::DatabaseDisowned(_) => ViewSelection::default(),
             Self::Operation(id) => ViewSelection { operation: Some(*id), ..operations },
             Self::SwitchedOver(name, _) => ViewSelection {
                 services: vec![name.clone()],
@@ -301,6 +302,7 @@ fn goal_progress(view: &ClusterView, goal: &WaitGoal, since: Revision) -> Servic
             })
         }
         WaitGoal::PasswordRotated(project) => crate::database_actions::rotation_progress(view, project),
+        WaitGoal::DatabaseDisowned(project) => crate::database_actions::disowning_progress(view, project),
         WaitGoal::Rebalanced => rebalance_progress(view, since),
         WaitGoal::Left(name) => leave_progress(view, name),
         WaitGoal::DataChosen(instance) => choice_progress(view, instance),

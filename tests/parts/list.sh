@@ -9,7 +9,7 @@ parts_folder="${QUORATE_PARTS:-/var/tmp/quorate-test-parts}"
 # Each part with a regular expression for the names of the tests that need it.
 # shellcheck disable=SC2034 # The scripts that source this file read it.
 declare -A TESTS_OF=(
-  [root]='^(cluster::accounts::|cluster::database_orders::|cluster::data_backups::(project_database|restores_with_database)::|cluster::full_disk::|cluster::operators::|cluster::(data_backups::(own_folders|restores)|disk_images|gossip|plugins|room|state_disks)::root_|cluster::logs::a_worker_under|cluster::configs::a_link_of_a_service|cluster::state_folders::a_migration_(takes_along|with_something)|folders::|lifecycle::(whoever_it_runs_as|without_root)|transfer_tests::only_what_an_account|s3_fault_tests::pruning::root_)'
+  [root]='^(cluster::accounts::|cluster::database_orders::|cluster::data_backups::(owned_database|project_database|restores_with_database)::|cluster::full_disk::|cluster::operators::|cluster::(data_backups::(own_folders|restores)|disk_images|gossip|plugins|room|state_disks)::root_|cluster::logs::a_worker_under|cluster::configs::a_link_of_a_service|cluster::state_folders::a_migration_(takes_along|with_something)|folders::|lifecycle::(whoever_it_runs_as|without_root)|transfer_tests::only_what_an_account|s3_fault_tests::pruning::root_)'
   # Without control groups a node is never armed, so the tests that wait for a guarded deadline need them too.
   [cgroups]='^(limits::|twin::|watchdog::a_node_whose|contract::\w+::(one_that_takes_too_much_memory|timed_a_quarter|its_use_is_seen)|cluster::(holders::|standby_disks::|primaries::|agents::agents_keep|artifacts::a_start_that_outlasts|relations::a_stack_keeps_its_order|standbys::(a_node_that_is_killed|an_instance_fails_over|a_snapshot_that_is_too_old)|state_disks::data_stay)|cockpit::states::)'
   [trees]='^(drawn_copy_tests|fidelity_tests|tracking::tests)::'
@@ -26,8 +26,8 @@ declare -A TESTS_OF=(
   [keepalived]=''
   [faketime]='^(partition::clock::|cluster::disk_images::faketime_|cluster::elections::timed_never_two)'
   [fencing]='^cluster::fencing::(a_bmc_that|a_node_is_powered_off_through|when_no_level)'
-  [docker]='^compat::manuals::(the|old)_|^partition::names::egress::|^hosts::tutorial::thirteen|^(contract::(docker|faults|refusals)::|partition::engines::(container|images)::|updates::an_updated_node|demo::containers::|cluster::(stacks::|stack_releases::|container_drains::|images::|existing_data::|data_backups::(containers|own_folders|project_database|restores_with_database)::|data_backups::in_place::own_|imports::a_compose|compose_files::a_project|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
-  [postgres]='^compat::manuals::old_backups_of_postgres|^cluster::database_orders::|^hosts::|^cluster::(imports::a_compose|data_backups::(project_database|restores_with_database)::)|^partition::(data_faults::|front::|primaries::.*postgres)'
+  [docker]='^compat::manuals::(the|old)_|^partition::names::egress::|^hosts::tutorial::thirteen|^(contract::(docker|faults|refusals)::|partition::engines::(container|images)::|updates::an_updated_node|demo::containers::|cluster::(stacks::|stack_releases::|container_drains::|images::|existing_data::|data_backups::(containers|own_folders|owned_database|project_database|restores_with_database)::|data_backups::in_place::own_|imports::a_compose|compose_files::a_project|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
+  [postgres]='^compat::manuals::old_backups_of_postgres|^cluster::database_orders::|^hosts::|^cluster::(imports::a_compose|data_backups::(owned_database|project_database|restores_with_database)::)|^partition::(data_faults::|front::|primaries::.*postgres)'
   [pgbackrest]='^partition::primaries::(faults|backups|damage)::postgres'
   [postgres-new]='^(partition::primaries|cluster::database_orders)::.*newest_postgres'
   [postgres-old]='^partition::primaries::backups::a_database_is_upgraded'

@@ -23,7 +23,7 @@ impl fmt::Display for FaultExplanation {
 impl DatabaseFault {
     /// False for a fault that may end without an operator.
     pub fn is_lasting(&self) -> bool {
-        !matches!(self, Self::Unreachable(_) | Self::TooManyConnections { .. })
+        !matches!(self, Self::Unreachable(_) | Self::NoPassword(_) | Self::TooManyConnections { .. })
     }
 
     pub fn explain(&self, server: &ServiceName, name: &DatabaseName) -> FaultExplanation {
@@ -69,6 +69,10 @@ impl DatabaseFault {
             Self::Outdated => (
                 format!("a later restore has changed the database {name} in {server}"),
                 "look again".to_owned(),
+            ),
+            Self::NoPassword(why) => (
+                format!("the password of the database {name} is not available: {why}"),
+                "see `quorate status` for nodes that are out of reach".to_owned(),
             ),
             Self::Refused(why) => (
                 format!("{server} has refused a change to the database {name}: {why}"),

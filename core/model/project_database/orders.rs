@@ -53,6 +53,8 @@ pub enum DatabaseOrder {
     Erase(DatabaseVersion),
     /// Drops all versions and the roles.
     Purge,
+    /// Leaves all versions to a role that is no project's, so that any project may adopt the live one. Drops the logins.
+    Disown,
 }
 
 impl DatabaseOrder {
@@ -134,6 +136,8 @@ pub enum DatabaseFault {
     },
     /// The server has seen a higher token.
     Outdated,
+    /// The node cannot encrypt or decrypt the password. No server answers this.
+    NoPassword(String),
     /// Any other error, in the server's words.
     Refused(String),
 }

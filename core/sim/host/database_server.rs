@@ -213,7 +213,7 @@ impl SimDatabaseServer {
                 own.versions.remove(version);
             }
             DatabaseOrder::Purge => *own = SimProjectDatabases::default(),
-            _ => own.logins.clear(),
+            DatabaseOrder::Disown => own.logins.clear(),
         }
         Ok(own.describe(&request.name))
     }

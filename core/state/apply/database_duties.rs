@@ -87,6 +87,16 @@ impl EntryApplier<'_> {
                 }
                 record.rotation = Some(PasswordRotation::Retired { closed_by: primary });
             }
+            (DatabaseTask::Disown, DutyOutcome::Done) => {
+                self.emit_database_note(
+                    project,
+                    &record,
+                    Severity::Notice,
+                    "no longer belongs to the project",
+                );
+                self.forget_project_database(project);
+                return Ok(Reply::Accepted);
+            }
             (DatabaseTask::Purge, DutyOutcome::Done) => {
                 self.emit_database_note(project, &record, Severity::Notice, "is erased");
                 self.forget_project_database(project);
@@ -122,6 +132,9 @@ impl EntryApplier<'_> {
                 DatabaseFault::Unreachable(truncate_text(why, limits::TEXT_BYTES))
             }
             DatabaseFault::Refused(why) => DatabaseFault::Refused(truncate_text(why, limits::TEXT_BYTES)),
+            DatabaseFault::NoPassword(why) => {
+                DatabaseFault::NoPassword(truncate_text(why, limits::TEXT_BYTES))
+            }
             other => other.clone(),
         };
         if matches!(fault, DatabaseFault::Taken(_)) {

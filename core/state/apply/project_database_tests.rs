@@ -260,7 +260,8 @@ fn a_project_keeps_its_database_through_a_file_without_the_key_until_it_disowns_
     cluster.refused(shop(1, database("other")));
     cluster.ok(Command::DeleteService { service: service("shop-web") });
     cluster.ok(steer(DatabaseAction::Disown));
-    assert_eq!(cluster.do_duties(), []);
+    cluster.refused(shop(1, database("shop")));
+    assert_eq!(cluster.do_duties(), [DatabaseTask::Disown]);
     cluster.ok(shop(1, database("other")));
 }
 

@@ -50,6 +50,12 @@ impl EntryApplier<'_> {
         self.check_borrowers_stay(project, Some(wanted)).map_err(about("project_database.shared_with"))?;
         let known = self.state.project_databases.get(project);
         let mut record = match known {
+            // A server that is down must not keep the project from another one.
+            Some(known)
+                if known.tenure == DatabaseTenure::Disowning && known.wanted.server == wanted.server =>
+            {
+                return Err(refuse_until_done(project, known));
+            }
             Some(known) if is_same_database(&known.wanted, wanted) => known.clone(),
             Some(known) if self.is_binding(known) => {
                 return Err(refuse_other_database(project, known, wanted));
@@ -94,6 +100,7 @@ impl EntryApplier<'_> {
     /// False for a record that stands for no data, and may be replaced.
     fn is_binding(&self, record: &ProjectDatabaseRecord) -> bool {
         record.has_existed()
+            && record.tenure != DatabaseTenure::Disowning
             && (record.tenure != DatabaseTenure::Purging || self.state.is_database(&record.wanted.server))
     }
 
@@ -125,9 +132,12 @@ impl EntryApplier<'_> {
             DatabaseTenure::Owned => refused(taken.because, taken.remedy),
             DatabaseTenure::Deleted(_) => refused(
                 format!("{}, which was deleted and whose data are still kept", taken.because),
-                format!("choose another name, or erase those data: quorate delete {other} --purge"),
+                format!(
+                    "choose another name; to adopt that database, first run `{}`",
+                    Act::SteerDatabase(other.clone(), DatabaseAction::Disown)
+                ),
             ),
-            DatabaseTenure::Purging => refuse_during_purge(other, record),
+            DatabaseTenure::Purging | DatabaseTenure::Disowning => refuse_until_done(other, record),
         })
     }
 
@@ -220,7 +230,11 @@ impl EntryApplier<'_> {
 
     /// Comes with the purge of a stack or of a server.
     pub(super) fn purge_databases(&mut self, name: &ServiceName) {
-        if let Some((project, _)) = self.state.find_owned_database(name).filter(|(_, it)| it.has_existed()) {
+        if let Some((project, _)) = self
+            .state
+            .find_owned_database(name)
+            .filter(|(_, it)| it.has_existed() && it.tenure != DatabaseTenure::Disowning)
+        {
             self.begin_database_purge(&project);
         }
         for (project, record) in self.state.project_databases.clone().iter() {
@@ -251,6 +265,11 @@ impl EntryApplier<'_> {
         project: &GroupName,
         record: &ProjectDatabaseRecord,
     ) -> CommandResult {
+        match record.tenure {
+            DatabaseTenure::Owned | DatabaseTenure::Deleted(_) => {}
+            DatabaseTenure::Purging => return Err(refuse_until_done(project, record)),
+            DatabaseTenure::Disowning => return Ok(Reply::Unchanged),
+        }
         let users = self.state.list_database_users(project);
         if self.state.find_named_database(project).is_some() || self.state.candidates.contains_key(project) {
             return Err(refused(
@@ -267,13 +286,9 @@ impl EntryApplier<'_> {
                 advise!("deploy it without that, or delete it: {delete}", delete = Act::Delete(name.clone())),
             ));
         }
-        self.emit_database_note(
-            project,
-            record,
-            Severity::Warning,
-            "stays there, and no longer belongs to the project",
-        );
-        self.forget_project_database(project);
+        let record =
+            ProjectDatabaseRecord { tenure: DatabaseTenure::Disowning, fault: None, ..record.clone() };
+        self.state.project_databases.insert(project.clone(), record);
         Ok(Reply::Accepted)
     }
 
@@ -305,10 +320,11 @@ fn is_same_database(one: &ProjectDatabase, other: &ProjectDatabase) -> bool {
     one.server == other.server && one.name == other.name
 }
 
-fn refuse_during_purge(project: &GroupName, record: &ProjectDatabaseRecord) -> Rejection {
+fn refuse_until_done(project: &GroupName, record: &ProjectDatabaseRecord) -> Rejection {
     let ProjectDatabase { name, server, .. } = &record.wanted;
+    let verb = if record.tenure == DatabaseTenure::Purging { "erase" } else { "release" };
     refused(
-        format!("{server} has yet to erase the database {name} of {project}"),
+        format!("{server} has yet to {verb} the database {name} of {project}"),
         format!("try again in a moment; if that lasts, see quorate why {server}"),
     )
 }
@@ -319,7 +335,7 @@ fn refuse_other_database(
     wanted: &ProjectDatabase,
 ) -> Rejection {
     if known.tenure == DatabaseTenure::Purging {
-        return refuse_during_purge(project, known);
+        return refuse_until_done(project, known);
     }
     let ProjectDatabase { name, server, .. } = &known.wanted;
     let disown = Act::SteerDatabase(project.clone(), DatabaseAction::Disown);

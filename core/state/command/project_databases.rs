@@ -18,7 +18,7 @@ pub enum DatabaseAction {
     RotatePassword,
     /// Lets an empty database take the place of a missing one.
     CreateEmpty,
-    /// Forgets a database that the project no longer names. The server keeps it.
+    /// Gives up a database that the project no longer names. The server keeps it, and any project may adopt it.
     Disown,
 }
 
@@ -67,6 +67,7 @@ pub enum DatabaseTask {
     OpenLogin(DatabaseLogin, SealedPassword),
     CloseLogin(DatabaseLogin),
     Purge,
+    Disown,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,6 +93,7 @@ impl DatabaseDuty {
             }
             DatabaseTask::CloseLogin(login) => DatabaseOrder::CloseLogin(*login),
             DatabaseTask::Purge => DatabaseOrder::Purge,
+            DatabaseTask::Disown => DatabaseOrder::Disown,
         };
         Some(DatabaseRequest { project: self.project.clone(), name: self.name.clone(), order })
     }

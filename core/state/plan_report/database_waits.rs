@@ -22,14 +22,16 @@ worded! {
         Preparing { server: ServiceName, name: DatabaseName } => "{server} is preparing the database {name}";
         Purging { server: ServiceName, name: DatabaseName } =>
             "{server} first erases the earlier database {name}, which was purged";
-        Missing { project: GroupName, server: ServiceName, name: DatabaseName } where way = advise_on_loss(project) =>
-            "{server} no longer has the database {name} of {project}. {way}";
+        Missing { project: GroupName, server: ServiceName, name: DatabaseName, has_backups: bool }
+            where way = advise_on_loss(project, *has_backups) =>
+            "{server} no longer has the database {name}. {way}";
         Fault(explanation: FaultExplanation) => "{explanation}";
     }
 
     /// Why the server still accepts the old password of a project.
     pub enum RotationWait {
         Server(wait: DatabaseWait) where way = wait => "{wait}";
+        Logins(server: ServiceName) => "{server} is changing the logins";
         Change(service: ServiceName) => "{service} first has to finish its release or restart";
         Replacing(slot: SlotId) => "{slot} has the old password until it is replaced or has ended";
         LeftOver(slot: SlotId) where restart = Act::Restart(slot.service.clone()) =>
@@ -46,10 +48,14 @@ impl DatabaseWait {
     }
 }
 
-fn advise_on_loss(project: &GroupName) -> Advice {
+fn advise_on_loss(project: &GroupName, has_backups: bool) -> Advice {
     let stack = ServiceName::of_stack(project.as_str()).ok();
     let restore = stack.map(|stack| Act::Restore(stack.first_slot(), WantedBackup::Latest));
     let empty = Act::SteerDatabase(project.clone(), DatabaseAction::CreateEmpty);
+    if !has_backups {
+        let words = format!("{project} has no backups. To continue with an empty database: {empty}");
+        return Advice::new(words, empty.list_acts());
+    }
     Advice::new(
         format_args!(
             "To restore the project from its backup: quorate state {project} --restore latest. To continue with an empty \

@@ -41,6 +41,8 @@ pub enum DatabaseTenure {
     Deleted(WallMs),
     /// The server has yet to drop the database. The project may have been deployed again meanwhile.
     Purging,
+    /// The server has yet to take the database from the project's role.
+    Disowning,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -166,6 +166,19 @@ fn word_problem(narrator: &Narrator<'_>, problem: &Problem) -> StatusLines {
             ],
             word_remedy(problem).or(read_alert()),
         ),
+        (ProblemKind::ProjectDatabase, _) => narrator.lines(
+            "DEGRADED",
+            forms!["{sentence}.", "The database of a project needs attention."],
+            if problem.level == Severity::Critical {
+                forms![
+                    "The project's queries fail, and none of its containers starts.",
+                    "The project's queries fail."
+                ]
+            } else {
+                forms!["Running services keep their access."]
+            },
+            word_remedy(problem).or(read_alert()),
+        ),
         (ProblemKind::UnprotectedData, _) => narrator.lines(
             "DEGRADED",
             forms!["{sentence}.", "Backups or standby copies leave some data out."],

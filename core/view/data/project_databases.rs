@@ -26,6 +26,9 @@ pub struct OwnedDatabaseView {
     /// True until the server has erased it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub purging: bool,
+    /// True until the server has taken it from the project.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disowning: bool,
     /// What a rotation of its password waits for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<String>,
@@ -51,6 +54,7 @@ pub(crate) fn list_owned_databases(state: &State) -> Vec<OwnedDatabaseView> {
             name: record.wanted.name.clone(),
             deleted_at: if let DatabaseTenure::Deleted(at) = record.tenure { Some(at) } else { None },
             purging: record.tenure == DatabaseTenure::Purging,
+            disowning: record.tenure == DatabaseTenure::Disowning,
             rotation_is_stuck: matches!(rotation, Some(RotationWait::LeftOver(_))),
             rotation: rotation.map(|wait| wait.to_string()),
         }
@@ -72,7 +76,11 @@ pub(crate) fn list_database_problems(state: &State) -> Vec<Problem> {
         let is_missing =
             record.presence == DatabasePresence::Missing && record.tenure == DatabaseTenure::Owned;
         if has_primary && (is_missing || record.fault.is_some()) {
-            let cause = format!("{project}: {}", state.explain_unready_database(project, record));
+            let why = record.fault.as_ref().map(|fault| record.explain_fault(fault).to_string());
+            let cause = format!(
+                "{project}: {}",
+                why.unwrap_or_else(|| state.explain_unready_database(project, record).to_string())
+            );
             let level = if is_missing { Severity::Critical } else { Severity::Warning };
             problems.push(build_problem("server", cause).with_level(level));
         }

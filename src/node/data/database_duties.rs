@@ -21,6 +21,7 @@ use crate::leader::proposals;
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(10);
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 /// A fault that may end by itself is reported only after this time, because each failover causes one.
 const PASSING_TIME: Duration = Duration::from_secs(10);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -38,11 +39,16 @@ pub(crate) async fn carry_out_duties(context: Arc<NodeContext>) {
     let mut tried: Vec<Attempts> = Vec::new();
     let mut busy = BTreeSet::new();
     let mut running = FuturesUnordered::new();
+    let mut seen_restores = 0;
     loop {
         changes.mark_unchanged();
         let state = context.applied_state();
         let due = state.list_database_duties(context.node_id());
         tried.retain(|attempts| due.contains(&attempts.duty));
+        // A restore may have brought a missing database back.
+        if std::mem::replace(&mut seen_restores, state.database_versions.hash()) != seen_restores {
+            tried.clear();
+        }
         // A State that is still being replayed may ask for the purge of a database that was created again since.
         for duty in due.iter().filter(|_| context.is_current(&state)) {
             let earlier = tried.iter().find(|attempts| attempts.duty == *duty);
@@ -72,11 +78,15 @@ async fn attempt_duty(context: &Arc<NodeContext>, duty: DatabaseDuty, first: Ins
     if !is_early && context.applied_state().is_database_news(&duty, &outcome) {
         propose(context, duty.report(outcome)).await;
     }
-    Attempts { duty, first, next: Instant::now() + RETRY_DELAY }
+    Attempts {
+        duty,
+        first,
+        next: Instant::now() + (first.elapsed() / 10).clamp(RETRY_DELAY, MAX_RETRY_DELAY),
+    }
 }
 
 async fn carry_out(context: &Arc<NodeContext>, duty: &DatabaseDuty) -> Result<DutyOutcome, DatabaseFault> {
-    let to_fault = |error: anyhow::Error| DatabaseFault::Unreachable(format!("{error:#}"));
+    let to_fault = |error: anyhow::Error| DatabaseFault::NoPassword(format!("{error:#}"));
     let password = match &duty.task {
         DatabaseTask::OpenLogin(_, sealed) => {
             Some(open_password(context, &duty.project, sealed).await.map_err(to_fault)?)

@@ -26,8 +26,8 @@ const DEPLOY: &str = "deploy -f compose.yaml --wait";
 /// The variables with which `psql` logs in.
 type Login = BTreeMap<String, String>;
 
-fn read_login(cluster: &Cluster) -> Login {
-    let pid = &cluster.running(0, "shop-web", 1)[0]["pid"];
+fn read_login(cluster: &Cluster, service: &str) -> Login {
+    let pid = &cluster.running(0, service, 1)[0]["pid"];
     let variables = fs::read_to_string(format!("/proc/{pid}/environ")).unwrap();
     let pairs = variables.split('\0').filter(|it| it.starts_with("PG")).filter_map(|it| it.split_once('='));
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
@@ -75,13 +75,13 @@ fn a_database_is_checked_created_kept_and_purged_with_its_project() {
     write_key("db");
     say("deploy -f compose.yaml --dry-run", "the database shop will be created in db");
     say(DEPLOY, "the database shop will be created in db");
-    let first = read_login(&cluster);
+    let first = read_login(&cluster, "shop-web");
     run_sql(&first, "CREATE TABLE rows AS SELECT 7 AS n").unwrap();
     cluster.expect_failure("delete db", "shop");
 
     say("restart shop --new-password --dry-run", "shop-web");
     say("restart shop --new-password --wait", "refuses the old password");
-    let second = read_login(&cluster);
+    let second = read_login(&cluster, "shop-web");
     assert_ne!(first["PGPASSWORD"], second["PGPASSWORD"]);
     assert!(run_sql(&first, "SELECT 1").is_err());
     assert_eq!(run_sql(&second, "UPDATE rows SET n = 8 RETURNING n").as_deref(), Ok("8"));
@@ -93,7 +93,7 @@ fn a_database_is_checked_created_kept_and_purged_with_its_project() {
     say("deleted", "database shop in db");
     cluster.expect_failure("delete db --purge --yes", "deleted project shop");
     say(DEPLOY, "back, with its data");
-    assert_eq!(run_sql(&read_login(&cluster), "SELECT n FROM rows").as_deref(), Ok("8"));
+    assert_eq!(run_sql(&read_login(&cluster, "shop-web"), "SELECT n FROM rows").as_deref(), Ok("8"));
 
     run_sql(&admin, "DROP DATABASE shop").unwrap();
     say("restart db --wait", "");
@@ -108,7 +108,21 @@ fn a_database_is_checked_created_kept_and_purged_with_its_project() {
     });
 
     say("delete shop --wait", "");
-    say("delete shop --purge --yes --wait", "will be erased");
+    let renamed = PROJECT
+        .replace("name: shop", "name: store")
+        .replace("DATABASE_KEY", "{server: db, name: shop, adopt: true}");
+    write_project(&cluster, &renamed, storage.path(), &image);
+    cluster.expect_failure(DEPLOY, "--disown-database");
+    say("state shop --disown-database --wait", "");
+    assert!(run_sql(&second, "SELECT 1").is_err());
+    say(DEPLOY, "store will adopt");
+    assert_eq!(
+        run_sql(&read_login(&cluster, "store-web"), "INSERT INTO rows VALUES (9) RETURNING n").as_deref(),
+        Ok("9")
+    );
+
+    say("delete store --wait", "");
+    say("delete store --purge --yes --wait", "will be erased");
     assert_eq!(run_sql(&admin, count).as_deref(), Ok("0"));
     say("delete db --purge --yes --wait", "");
 }

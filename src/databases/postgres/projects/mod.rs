@@ -104,6 +104,7 @@ fn carry_out(pg: &Postgres, input: &ClusterRequest) -> anyhow::Result<DatabaseFa
         DatabaseOrder::MakeLive { version, token } => project.make_live(*version, *token)?,
         DatabaseOrder::Erase(version) => project.erase(*version)?,
         DatabaseOrder::Purge => project.purge()?,
+        DatabaseOrder::Disown => project.disown()?,
     }
     if !is_question {
         project.await_replicas()?;

@@ -62,6 +62,32 @@ impl Project<'_> {
         Ok(())
     }
 
+    /// Renames the owner's role. The objects keep their owner, and the roles from before an adoption keep their rights.
+    pub fn disown(&mut self) -> anyhow::Result<()> {
+        let number: Option<String> = self.session.select(&format!("{}::text", select_role(&self.owner)))?;
+        if let Some(number) = number {
+            let former = format!("former_project_{number}");
+            let mut statements: Vec<String> = self.session.select(&format!(
+                "array(select format('alter role %I in database %I set role = %L', rolname, datname, {})
+                    from pg_db_role_setting join pg_roles r on r.oid = setrole join pg_database d on d.oid = setdatabase
+                    where {} = any (setconfig))",
+                quote_text(&former),
+                quote_text(&format!("role={}", self.owner))
+            ))?;
+            statements.insert(0, format!("alter role {} rename to {former}", quote_name(&self.owner)));
+            for login in self.list_logins() {
+                if self.has_role(&login)? {
+                    statements.push(format!("revoke {former} from {}", quote_name(&login)));
+                }
+            }
+            for table in ["versions", "databases"] {
+                statements.push(format!("delete from quorate.{table} where {}", self.has_key()));
+            }
+            run_together(&mut self.session, &statements)?;
+        }
+        self.drop_roles()
+    }
+
     pub fn drop_roles(&mut self) -> anyhow::Result<()> {
         self.close_login(DatabaseLogin::A)?;
         self.close_login(DatabaseLogin::B)?;
