@@ -25,7 +25,7 @@ use quorate_view::SOURCE_PREFIX;
 use tonic::{Request, Response};
 
 use super::artifacts::{load_state_for_assets, rejected_error};
-use super::{deploy, env_notes, operator_access, read, write};
+use super::{env_notes, field_changes, operator_access, read, write};
 use crate::ports::NodeApi;
 use crate::write::WriteResult;
 
@@ -176,7 +176,9 @@ impl ConfigWrite {
                 continue;
             };
             let diff = Vec::from_iter(
-                deploy::list_changes(&self.before, &record.spec).into_iter().filter(|change| !change.by_hand),
+                field_changes::list_changes(&self.before, &record.spec)
+                    .into_iter()
+                    .filter(|change| !change.by_hand),
             );
             match config.on_change {
                 _ if config.version != newest => notes.push(format!(

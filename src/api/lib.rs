@@ -22,6 +22,7 @@ mod database_checks;
 mod deploy;
 mod earlier_values;
 mod env_notes;
+mod field_changes;
 mod front_notes;
 mod generated_passwords;
 mod gossip;

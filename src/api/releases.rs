@@ -12,7 +12,7 @@ use quorate_state::{
 };
 use quorate_view::recall_members;
 
-use crate::deploy::{added_service, compare_services, removed_service};
+use crate::field_changes::{added_service, compare_services, removed_service};
 
 pub(super) fn list_releases(
     state: &State,

@@ -9,7 +9,7 @@ use quorate_proto::{FieldChange, RollBackServiceRequest, SteerRolloutRequest};
 use quorate_state::command::{Command, DataRollbackOrder, RolloutAction};
 use quorate_state::{ProjectRollback, RollbackKind, RollbackValues, State};
 
-use super::deploy;
+use super::field_changes;
 
 /// Builds a rollback. While the cluster may have older nodes, this is a plain deploy of the earlier spec.
 pub(super) fn rollback_command(state: &State, request: &RollBackServiceRequest) -> Result<Command, ApiError> {
@@ -122,20 +122,21 @@ pub(super) fn plan_project_rollback(
 pub(super) fn list_spec_changes(state: &State, command: &Command) -> Vec<FieldChange> {
     let command = &*without_data(command);
     if let Some((_, rollback)) = plan_project_rollback(state, command, choose_values(command)) {
-        let changed = rollback.members.values().flat_map(|member| deploy::list_changes(state, &member.spec));
+        let changed =
+            rollback.members.values().flat_map(|member| field_changes::list_changes(state, &member.spec));
         // Each service that comes or goes has a line of its own.
         let changed = changed.filter(|change| change.path != "stack.services");
         let removed = rollback.removed.iter().filter_map(|name| state.services.get(name));
-        return changed.chain(removed.map(|service| deploy::removed_service(&service.spec))).collect();
+        return changed.chain(removed.map(|service| field_changes::removed_service(&service.spec))).collect();
     }
     let list_for = |name: &ServiceName, to: Option<Version>| {
         state
             .spec_for_asked_rollback(name, to, choose_values(command))
-            .map(|spec| deploy::list_changes(state, &spec))
+            .map(|spec| field_changes::list_changes(state, &spec))
             .unwrap_or_default()
     };
     match command {
-        Command::Deploy { spec } => deploy::list_changes(state, spec),
+        Command::Deploy { spec } => field_changes::list_changes(state, spec),
         // Without releases, a stack takes back only the services that its last deploy replaced.
         Command::RollBack { service, .. } | Command::RollBackWithValues { service, .. }
             if state.find_stack_spec(service).is_some() =>

@@ -70,7 +70,8 @@ impl ServiceService for ServicesApi {
         terms.check_project(&specs)?;
         let (specs, image_notes) = self.0.assets().pin_images(&state, specs, pull).await;
         deploy::check_new_addresses(&*self.0, &state, &specs).await?;
-        let changes = specs.iter().flat_map(|spec| deploy::list_changes(&state, spec)).collect();
+        let changes =
+            specs.iter().flat_map(|spec| crate::field_changes::list_changes(&state, spec)).collect();
         let deploy::DeployNotes { all: mut notes, mut informing } = deploy::list_notes(&state, &specs);
         notes.extend(missing.note_on_plan());
         informing.extend(missing.note_on_plan());
