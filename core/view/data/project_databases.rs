@@ -1,41 +1,15 @@
 //! The rows and the problems of the databases that projects own.
 
 use quorate_model::ids::{GroupName, ServiceName};
-use quorate_model::project_database::{DatabaseName, ProjectDatabase};
-use quorate_model::units::WallMs;
+use quorate_model::project_database::ProjectDatabase;
 use quorate_state::command::DatabaseAction;
 use quorate_state::event::Severity;
 use quorate_state::plan_report::RotationWait;
 use quorate_state::{Act, DatabasePresence, DatabaseTenure, ProjectDatabaseRecord, State};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use crate::model::cluster::ClusterView;
+use crate::model::owned_databases::OwnedDatabaseView;
 use crate::trouble::problem::{Problem, ProblemKind, ProblemSubject};
-
-/// The database that a project owns.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct OwnedDatabaseView {
-    pub project: GroupName,
-    /// The service that has the database.
-    pub server: ServiceName,
-    pub name: DatabaseName,
-    /// When the project was deleted. The database is kept as long as its volumes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub deleted_at: Option<WallMs>,
-    /// True until the server has erased it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub purging: bool,
-    /// True until the server has taken it from the project.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub disowning: bool,
-    /// What a rotation of its password waits for.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rotation: Option<String>,
-    /// True if that rotation needs an operator.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub rotation_is_stuck: bool,
-}
 
 impl ClusterView {
     /// Takes the name of a project or of its stack.

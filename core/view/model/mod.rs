@@ -7,6 +7,7 @@ pub(crate) mod fencing;
 pub(crate) mod jobs;
 pub(crate) mod links;
 pub(crate) mod operations;
+pub(crate) mod owned_databases;
 pub(crate) mod primaries;
 pub(crate) mod releases;
 pub(crate) mod shutdowns;
