@@ -12,11 +12,19 @@ use quorate_model::env_file::Variables;
 use quorate_model::spec::{SecretValues, TELLING_CHARS};
 
 use crate::build_request::BuildRequest;
-use crate::compose::{ProjectCopy, replace_placeholders};
 use crate::configs::ImportedConfig;
 use crate::input::{ARCHIVE_ROOT, HostFile, ImportHost, ImportOptions, InputFile};
 use crate::names::{is_within, join_path};
 use crate::origins::ComposeOrigins;
+use crate::placeholders::replace_placeholders;
+
+/// What a file with `backup.from` says about the copy.
+pub(crate) struct ProjectCopy {
+    pub name: String,
+    pub original: String,
+    pub origin: SourceKey,
+    pub accepted: Vec<String>,
+}
 
 /// The limit for all that is read or repeated: files, the values of variables, and extended services.
 const MAX_EXPANDED_BYTES: usize = 8 * MAX_DOCUMENT_BYTES;

@@ -14,6 +14,7 @@ mod format;
 mod input;
 mod names;
 mod origins;
+mod placeholders;
 mod restriction;
 #[cfg(test)]
 mod tests;

@@ -42,7 +42,7 @@ pub const ORDER_ACTION: &str = "order";
 pub const CLIENT_ACTION: &str = "client";
 /// What `quorate exec PROJECT` runs in the project's database.
 pub const CLIENT_PROGRAMS: [&str; 4] = ["psql", "pg_dump", "pg_restore", LOAD_PROGRAM];
-/// The command behind `quorate exec PROJECT --load`, and its only option.
+/// The command behind `quorate exec PROJECT --load FILE`, and its only option.
 pub const LOAD_PROGRAM: &str = "load-dump";
 pub const REPLACE_OPTION: &str = "--replace";
 /// The action that checks a download. Its stdin is the open folder, and it needs no instance.

@@ -14,7 +14,7 @@ use quorate_model::spec::{Mount, SecretValues, ServiceSpec, Workload};
 use super::extension_keys::{COPY_KEY, EXTENSION, list_scalars};
 use super::mounts::is_system_path;
 use super::project::ComposeProject;
-use crate::context::{ImportContext, SourceKey};
+use crate::context::{ImportContext, ProjectCopy};
 use crate::deployed::find_pinned_node;
 
 /// The beginnings of the schemes by which clients name a database or a queue.
@@ -22,14 +22,6 @@ const DATABASE_SCHEMES: [&str; 8] =
     ["postg", "pgsql", "psql", "mysql", "mariadb", "mongodb", "redis", "amqp"];
 /// A variable that ends in `HOST` names a database if a part of its name begins with one of these.
 const DATABASE_WORDS: [&str; 8] = ["DB", "DATABASE", "PG", "POSTGRES", "MYSQL", "MARIADB", "MONGO", "REDIS"];
-
-/// What a file with `backup.from` says about the copy.
-pub(crate) struct ProjectCopy {
-    name: String,
-    original: String,
-    origin: SourceKey,
-    accepted: Vec<String>,
-}
 
 impl ComposeProject<'_> {
     pub(super) fn read_copy(&self) -> Option<ProjectCopy> {

@@ -10,9 +10,8 @@ use quorate_model::project_database::DatabaseName;
 use quorate_model::project_database::variables::{
     DATABASE_VARIABLES, HOST_VARIABLE, NAME_VARIABLE, URL_VARIABLE,
 };
-use quorate_model::spec::write_reference;
 
-use super::database::DatabaseKey;
+use super::database_key::DatabaseKey;
 use super::extension_keys::{DATABASE_KEY, EXTENSION};
 use super::merge::{MergeTags, find_child, list_entries, scalar_text};
 use super::project::ComposeProject;
@@ -20,30 +19,7 @@ use super::variable_sources::VariableScope;
 use super::variables::reduce_references;
 use crate::context::{ImportContext, SourceKey};
 use crate::draft::{ServiceDraft, write_drafts};
-
-/// A placeholder is one word for a shell, and begins with nothing that could continue the name of a variable.
-const MARK: &str = "~quorate-inserts~";
-
-fn write_placeholder(name: &str) -> String {
-    format!("{MARK}{name}~")
-}
-
-pub(super) fn has_placeholder(text: &str) -> bool {
-    text.contains(MARK)
-}
-
-pub(crate) fn replace_placeholders(text: &str) -> String {
-    let replace = |text: String, name: &&str| text.replace(&write_placeholder(name), &write_reference(name));
-    DATABASE_VARIABLES.iter().fold(text.to_owned(), replace)
-}
-
-pub(super) fn replace_placeholders_in(value: YamlValue) -> YamlValue {
-    match value {
-        YamlValue::Text(text) => YamlValue::Text(replace_placeholders(&text)),
-        YamlValue::List(items) => YamlValue::List(items.into_iter().map(replace_placeholders_in).collect()),
-        other => other,
-    }
-}
+use crate::placeholders::{MARK, has_placeholder, write_placeholder};
 
 /// True if the files will have the key once they are merged. That has to be known before their variables are replaced.
 pub(super) fn asks_for_database(documents: &[DocumentNode], tags: &MergeTags, variables: &Variables) -> bool {

@@ -7,7 +7,7 @@ use quorate_model::project_database::variables::{
     DATABASE_VARIABLES, HOST_VARIABLE, NAME_VARIABLE, URL_VARIABLE,
 };
 
-use super::database_variables::{ReplacedVariable, has_placeholder};
+use super::database_variables::ReplacedVariable;
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
 use super::merge::{keep_last, replace_in_place};
 use super::project::ComposeProject;
@@ -17,6 +17,7 @@ use crate::configs::{MAX_VARIABLES, VariableFiles};
 use crate::context::{ImportContext, SourceKey};
 use crate::draft::{ServiceDraft, yaml_map};
 use crate::names::{join_path, make_name};
+use crate::placeholders::has_placeholder;
 
 pub(super) fn translate_environment<'a>(
     project: &ComposeProject<'a>,

@@ -5,6 +5,7 @@ mod builds;
 mod commands;
 mod copies;
 mod database;
+mod database_key;
 mod database_variables;
 mod environment;
 mod extension;
@@ -49,9 +50,8 @@ use std::collections::BTreeMap;
 
 use quorate_model::document::Field;
 
-pub(crate) use self::copies::{ProjectCopy, check_copy};
-use self::database::DatabaseKey;
-pub(crate) use self::database_variables::replace_placeholders;
+pub(crate) use self::copies::check_copy;
+use self::database_key::DatabaseKey;
 use self::extension_keys::ProjectExtension;
 pub use self::file_search::{FoundFiles, find_compose_files, find_override_file};
 use self::keys::{ComposeKeys, read_pairs};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use quorate_model::document::Field;
 use quorate_model::env_file::Variables;
 
-use super::database::DatabaseKey;
+use super::database_key::DatabaseKey;
 use super::extension_keys::{ProjectExtension, find_schedule};
 use super::keys::{ComposeKeys, read_items, read_text};
 use super::variable_sources::VariableSources;

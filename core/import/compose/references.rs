@@ -10,7 +10,6 @@ use quorate_model::spec::{
     escape_references, may_refer_to_setting, split_words,
 };
 
-use super::database_variables::replace_placeholders_in;
 use super::extension_keys::list_scalars;
 use super::project::ComposeProject;
 use super::variable_sources::VariableSources;
@@ -18,6 +17,7 @@ use crate::configs::store_inserted_values;
 use crate::context::InsertedTexts;
 use crate::draft::ServiceDraft;
 use crate::names::join_path;
+use crate::placeholders::replace_placeholders_in;
 
 const COMMAND: &str = "spec.command";
 const ENTRYPOINT: &str = "spec.entrypoint";

@@ -43,6 +43,7 @@ mod primary;
 mod private_ports;
 mod process;
 mod project_database;
+mod project_database_keys;
 mod properties;
 mod protection;
 mod refused_key;

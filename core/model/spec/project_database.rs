@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::service::parse_group;
 use super::{ServiceSpec, Workload};
-use crate::document::{Field, Fields, KeyDoc, YamlMapBuilder, key, yaml_text};
+use crate::document::{Field, Fields, YamlMapBuilder, yaml_text};
 use crate::ids::GroupName;
 use crate::project_database::{BeforeRelease, DatabaseName, ProjectDatabase};
 
@@ -14,18 +14,6 @@ const MAX_EXTENSION_BYTES: usize = 63;
 const NAME_REMEDY: &str = "give the database another name, such as name: shop";
 const BEFORE_RELEASE_NAMES: [(&str, BeforeRelease); 2] =
     [("nothing", BeforeRelease::Nothing), ("backup", BeforeRelease::Backup)];
-
-#[rustfmt::skip]
-pub(super) const KEYS: &[KeyDoc] = &[
-    key("project_database", "name or mapping", "none", "project_database: db", "For the service GROUP.stack: gives the project a database of its own in a PostgreSQL that Quorate runs. A name alone is that of the server").rank_last(),
-    key("project_database.server", "name", "required", "server: db", "The service with database: postgres that holds the database"),
-    key("project_database.name", "text", "the group's name", "name: shop", "Name of the database"),
-    key("project_database.extensions", "list", "none", "extensions: [pg_trgm]", "Extensions of PostgreSQL that are created in the database"),
-    key("project_database.adopt", "true or false", "`false`", "adopt: true", "Takes over an existing database of that name, instead of creating one"),
-    key("project_database.shared_with", "list", "none", "shared_with: [reports]", "Other projects that may use the database"),
-    key("before_release", "nothing or backup", "`nothing`", "before_release: backup", "For the service GROUP.stack: takes a backup before each release, so that a rollback can bring back the data too").rank_last(),
-    key("uses_database", "name", "none", "uses_database: shop", "For a container: the project whose database it uses. It gets DATABASE_URL, and ${DATABASE_HOST} and the other parts are inserted into its texts").rank_last(),
-];
 
 impl ServiceSpec {
     /// True for a stack whose file has a database, and neither files nor copies of them. An image may still bring a `VOLUME`.

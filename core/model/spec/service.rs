@@ -278,7 +278,7 @@ pub(super) const KEYS: &[&[KeyDoc]] = &[
     front_keys::KEYS,
     route::KEYS,
     stack::KEYS,
-    super::project_database::KEYS,
+    super::project_database_keys::KEYS,
     stop::KEYS,
     assets::KEYS,
     restart::KEYS,

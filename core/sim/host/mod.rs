@@ -15,6 +15,7 @@ pub(crate) mod copy_records;
 mod copy_trust;
 pub(super) mod data;
 mod database_backups;
+mod database_orders;
 pub(super) mod database_server;
 pub(super) mod disk;
 pub(super) mod folders;

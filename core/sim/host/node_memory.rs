@@ -13,6 +13,7 @@ use quorate_model::observation::{
     FenceAttemptReport, HostOutages, NodeData, NodeReport, ReceivedReport, SlotReport, StateHash,
     TransferReport,
 };
+use quorate_model::project_database::DatabaseVersion;
 use quorate_model::reach::{LinkMonitor, ReachRows};
 use quorate_model::units::BootMs;
 use quorate_plan::{BootWatch, Planner, Scheduler, TtlClock};
@@ -27,6 +28,13 @@ use crate::host::context::SimContext;
 use crate::host::messages::{ProposalOrigin, SimLeaderReport, SimMessage};
 use crate::raft_model::SimReplica;
 use crate::{CoverageEvent, releases};
+
+/// A load that has asked State for a version of its own.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AskedLoad {
+    pub(super) earlier: Option<DatabaseVersion>,
+    pub(super) at_us: u64,
+}
 
 #[derive(Clone)]
 pub(crate) struct SimNode {
@@ -49,7 +57,7 @@ pub(crate) struct SimNode {
     pub(crate) downloads: BTreeMap<(SlotId, Token), u64>,
     pub(crate) next_chores_us: u64,
     pub(super) next_duties_us: u64,
-    pub(super) asked_loads: BTreeMap<SlotId, super::project_databases::AskedLoad>,
+    pub(super) asked_loads: BTreeMap<SlotId, AskedLoad>,
     pub(crate) counted_copies: BTreeMap<SlotId, crate::host::copy_records::CountedCopy>,
     pub(crate) arriving_copies: BTreeMap<SlotId, crate::host::folders::SimStandby>,
     pub(crate) fencing: Vec<FenceAttemptReport>,

@@ -20,19 +20,12 @@ use crate::CoverageEvent;
 use crate::host::SimHost;
 use crate::host::context::SimContext;
 use crate::host::database_server::DatabaseContents;
-use crate::host::node_memory::SimNode;
+use crate::host::node_memory::{AskedLoad, SimNode};
 use crate::planted_bugs::BugKind;
 
 const DUTY_INTERVAL_US: u64 = 150_000;
 /// A proposal that has had no effect by then is repeated.
 const PROPOSAL_TIMEOUT_US: u64 = 1_500_000;
-
-/// A load that has asked State for a version of its own.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct AskedLoad {
-    earlier: Option<DatabaseVersion>,
-    at_us: u64,
-}
 
 fn open_password(sealed: &SealedPassword) -> DatabasePassword {
     DatabasePassword::new(String::from_utf8_lossy(&sealed.bytes).into_owned())

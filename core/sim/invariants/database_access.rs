@@ -4,7 +4,7 @@ use quorate_model::ids::{GroupName, InstanceId};
 use quorate_model::project_database::orders::{DatabaseOrder, DatabaseRequest};
 use quorate_state::{Claim, State};
 
-use super::project_databases::find_claim;
+use super::database_lookups::find_claim;
 use crate::CoverageEvent;
 use crate::ground_truth::CheckResult;
 use crate::host::context::SimContext;

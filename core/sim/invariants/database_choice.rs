@@ -13,7 +13,7 @@ use quorate_model::ids::GroupName;
 use quorate_state::command::{Command, DataChange, DatabaseChange};
 use quorate_state::{DatabaseTenure, State};
 
-use super::project_databases::name_stack_slot;
+use super::database_lookups::name_stack_slot;
 use crate::CoverageEvent;
 use crate::ground_truth::CheckResult;
 use crate::host::SimHost;

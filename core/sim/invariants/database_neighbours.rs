@@ -7,7 +7,7 @@ use quorate_model::ids::{GroupName, ServiceName};
 use quorate_state::State;
 use quorate_state::command::{Command, DataChange};
 
-use super::project_databases::name_stack_slot;
+use super::database_lookups::name_stack_slot;
 use crate::ground_truth::CheckResult;
 use crate::host::database_server::ServerContents;
 

@@ -9,7 +9,7 @@ use quorate_model::project_database::orders::{DatabaseOrder, DatabaseRequest};
 use quorate_state::command::{Command, DataChange};
 use quorate_state::{DatabaseTenure, State};
 
-use super::project_databases::name_stack_slot;
+use super::database_lookups::name_stack_slot;
 use crate::CoverageEvent;
 use crate::ground_truth::CheckResult;
 use crate::host::context::SimContext;

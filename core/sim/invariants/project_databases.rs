@@ -1,18 +1,18 @@
 //! Shows what happens to the databases of projects to their checkers, and says when those have come to rest.
 
-use quorate_model::ids::{GroupName, Revision, ServiceName, SlotId};
+use quorate_model::ids::{Revision, ServiceName};
+use quorate_state::State;
 use quorate_state::command::{Actor, Command, Proposal};
-use quorate_state::{Claim, State};
 
 use super::data_rollbacks::DataRollbackChecker;
 use super::database_choice::ChoiceChecker;
+use super::database_lookups::{find_claim, name_stack_slot};
 use super::database_neighbours::NeighbourChecker;
 use super::kept_databases::KeptDatabaseChecker;
 use super::{InvariantBreach, InvariantCheckers, database_access};
 use crate::ground_truth::{CheckResult, TrueEvent};
 use crate::host::SimHost;
 use crate::host::context::SimContext;
-use crate::host::process::SimProcess;
 
 pub(crate) const HAS_ACCESS: &str = "no_container_is_without_its_database_or_login";
 pub(crate) const ONE_CHOICE: &str = "files_and_database_belong_to_one_choice";
@@ -26,15 +26,6 @@ pub(super) struct DatabaseHistory {
     neighbours: NeighbourChecker,
     kept: KeptDatabaseChecker,
     rollbacks: DataRollbackChecker,
-}
-
-pub(super) fn name_stack_slot(project: &GroupName) -> Option<SlotId> {
-    Some(ServiceName::of_stack(project.as_str()).ok()?.first_slot())
-}
-
-/// `None` for a process that has outlived its claim, which the checkers of claims judge.
-pub(super) fn find_claim<'a>(state: &'a State, process: &SimProcess) -> Option<&'a Claim> {
-    state.slots.get(&process.slot)?.claims.iter().find(|claim| claim.token == process.token)
 }
 
 /// The commands of operators that this entry has carried out.

@@ -9,6 +9,7 @@ pub(crate) mod links;
 pub(crate) mod operations;
 pub(crate) mod owned_databases;
 pub(crate) mod primaries;
+pub(crate) mod quorum;
 pub(crate) mod releases;
 pub(crate) mod shutdowns;
 pub(crate) mod sites;
