@@ -243,6 +243,7 @@ fn a_dump_gives_way_without_an_alert_but_not_forever() {
     let mut request = cluster.typed_command("backups shop --now").stdout(Stdio::null()).spawn().unwrap();
     let first = shop.await_blocked_dump("");
     shop.release("second", "exec sleep 999");
+    assert_ne!(shop.sql(BLOCKED_DUMPS), first, "the dump has ended for the release");
     let after_release = shop.await_blocked_dump(&first);
 
     let migrate =
