@@ -5,6 +5,7 @@
 //! So each result is checked by a second look.
 
 use std::collections::BTreeSet;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -21,6 +22,7 @@ use quorate_model::job::format_utc;
 use quorate_model::spec::DataBackupPolicy;
 use quorate_model::units::WallMs;
 use quorate_state::State;
+use rustix::process::setpriority_process;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -39,6 +41,8 @@ pub(crate) const CHECK: [&str; 4] = ["check", "--quiet", "--no-lock", "--with-ca
 /// The time for a call that moves no data.
 pub(crate) const SHORT_CALL: TimeLimits =
     TimeLimits { usual: Duration::from_secs(30), longest: Duration::from_secs(120) };
+/// restic usually leaves the processors to the services.
+const BACKGROUND_NICENESS: i32 = 10;
 const TIGHT_DISK_BYTES: u64 = 512 << 20;
 const MAX_OUTPUT_BYTES: usize = 32 << 20;
 /// restic's exit code if it has made a snapshot that lacks some files.
@@ -88,6 +92,7 @@ pub(crate) struct Restic<'a> {
     variables: Variables,
     pub(crate) cache: PathBuf,
     us: BackupMaker,
+    niceness: i32,
     pub(crate) caller: ResticCaller<'a>,
 }
 
@@ -112,7 +117,15 @@ impl<'a> Restic<'a> {
         make_folder(&cache, OWNER_ONLY).with_context(|| format!("cannot make {}", cache.display()))?;
         let variables = read_variables(node, state, policy)?;
         let us = BackupMaker::of_state(state);
-        Ok(Self { repository: policy.repository_of(slot), program, variables, cache, us, caller })
+        Ok(Self {
+            repository: policy.repository_of(slot),
+            program,
+            variables,
+            cache,
+            us,
+            niceness: BACKGROUND_NICENESS,
+            caller,
+        })
     }
 
     /// For a repository below `place` that belongs to no instance. It needs no running node.
@@ -130,7 +143,15 @@ impl<'a> Restic<'a> {
         make_folder(&cache, OWNER_ONLY).with_context(|| format!("cannot make {}", cache.display()))?;
         let variables = select_variables(variables, place, quorate_model::spec::BACKUP_SECRET)?;
         let us = BackupMaker::of_state(&State::empty());
-        Ok(Self { repository: format!("{place}/{name}"), program, variables, cache, us, caller })
+        Ok(Self {
+            repository: format!("{place}/{name}"),
+            program,
+            variables,
+            cache,
+            us,
+            niceness: BACKGROUND_NICENESS,
+            caller,
+        })
     }
 
     /// For another repository in the same place.
@@ -138,9 +159,10 @@ impl<'a> Restic<'a> {
         Self { repository, ..self.clone() }
     }
 
-    pub(crate) fn with_caller<'b>(&self, caller: ResticCaller<'b>) -> Restic<'b> {
+    /// For the upload of a dump. It gets the priority of a service, because the dump holds its locks until it has ended.
+    pub(crate) fn for_dump<'b>(&self, caller: ResticCaller<'b>) -> Restic<'b> {
         let Self { repository, program, variables, cache, us, .. } = self.clone();
-        Restic { repository, program, variables, cache, us, caller }
+        Restic { repository, program, variables, cache, us, niceness: 0, caller }
     }
 
     /// For another repository, and sorts the backups as the cluster with this State would.
@@ -391,6 +413,15 @@ impl<'a> Restic<'a> {
             .envs(&self.variables);
         command.env("RESTIC_REPOSITORY", &self.repository).env("RESTIC_CACHE_DIR", &self.cache);
         command.env("TMPDIR", &self.cache).env("TZ", "UTC").env("LC_ALL", "C").stdin(Stdio::null());
+        let niceness = self.niceness;
+        #[expect(unsafe_code, reason = "the priority is set between fork and exec")]
+        // SAFETY: the closure makes one system call, which takes no lock and allocates no memory.
+        unsafe {
+            command.pre_exec(move || {
+                let _else_it_keeps_that_of_the_node = setpriority_process(None, niceness);
+                Ok(())
+            });
+        }
         // restic assembles several packs of 16 MiB at once in TMPDIR, which is on the disk of the services.
         if rustix::fs::statvfs(&self.cache)
             .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < TIGHT_DISK_BYTES)

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use quorate_host::subprocess::{BlockingRun, ProgramOutput};
 use quorate_model::text::clean_line;
-use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process, setsid};
+use rustix::process::{Signal, set_parent_process_death_signal, setsid};
 
 /// Complaints are reported once they have kept coming for this long. A single retry is no trouble.
 const RETRY_PATIENCE: Duration = Duration::from_secs(5);
@@ -218,12 +218,11 @@ fn unwrap_messages(stderr: &str) -> String {
 
 fn spawn(mut command: Command) -> anyhow::Result<std::process::Child> {
     #[expect(unsafe_code, reason = "the settings are made between fork and exec")]
-    // SAFETY: the closure makes three system calls, which take no lock and allocate no memory.
+    // SAFETY: the closure makes two system calls, which take no lock and allocate no memory.
     unsafe {
         command.pre_exec(|| {
             // In a session of its own, ssh cannot ask a question on the terminal that the node was started from.
             setsid()?;
-            let _services_merely_get_less_time = setpriority_process(None, 10);
             // The next node process reuses the folder. A restic that still read it would store a mixture.
             Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
         });

@@ -159,7 +159,7 @@ impl DatabaseDumping<'_> {
         is_dumping: &dyn Fn() -> bool,
     ) -> anyhow::Result<u64> {
         let is_wanted = || is_dumping() && (self.restic.caller.is_wanted)();
-        let restic = self.restic.with_caller(ResticCaller { is_wanted: &is_wanted, ..self.restic.caller });
+        let restic = self.restic.for_dump(ResticCaller { is_wanted: &is_wanted, ..self.restic.caller });
         let tags = StoredDump::build_tags(&dump.name, self.catalog.own_cluster());
         // With the earlier date, plain `restic restore latest` takes the files.
         let time = format_snapshot_time(WallMs(at.0.saturating_sub(1_000)));

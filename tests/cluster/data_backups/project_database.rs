@@ -279,7 +279,7 @@ fn read_peak_mib(pid: u32) -> u64 {
 #[ignore = "long: tests/long.sh large-database"]
 fn timed_a_large_database_is_backed_up_and_restored_nearly_as_fast_as_by_hand() {
     /// What a row takes with its indexes.
-    const ROW_BYTES: u64 = 340;
+    const ROW_BYTES: u64 = 360;
     let megabytes: u64 = std::env::var("QUORATE_MEGABYTES").map_or(2_048, |text| text.parse().unwrap());
     let shop = Shop::deploy("large-database", "exec sleep 999");
     let cluster = &shop.cluster;
