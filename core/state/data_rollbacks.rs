@@ -68,16 +68,18 @@ impl State {
             let (_, moment) = listed.iter().find(|(backup, _)| backup.id == id)?;
             Some(FittingBackup { id, moment: *moment, taken_by: Some(later) })
         });
-        taken.or_else(|| {
-            let end = self.find_end_of_release(project, number);
-            let steps = self.steps_on(&slot);
-            let (backup, moment) = listed.iter().find(|(backup, moment)| {
-                let history = steps.find_history(&StepSource::Backup(WantedBackup::Id(backup.id)));
-                end.is_none_or(|end| moment.until < end)
-                    && history.is_some_and(|history| steps.fits_release(project, number, &history))
-            })?;
-            Some(FittingBackup { id: backup.id, moment: *moment, taken_by: None })
-        })
+        let end = self.find_end_of_release(project, number);
+        let steps = self.steps_on(&slot);
+        // That release may have failed long ago, and the next one have taken no backup.
+        let mut newer = listed.iter().take_while(|(backup, _)| taken.is_none_or(|it| it.id != backup.id));
+        let fitting = newer.find(|(backup, moment)| {
+            let source = StepSource::Backup(WantedBackup::Id(backup.id));
+            end.is_none_or(|end| moment.until < end)
+                && steps.find_history(&source).is_some_and(|it| steps.fits_release(project, number, &it))
+        });
+        fitting
+            .map(|(backup, moment)| FittingBackup { id: backup.id, moment: *moment, taken_by: None })
+            .or(taken)
     }
 
     /// When other code may first have written to the data. An earlier failed release counts only by its steps.

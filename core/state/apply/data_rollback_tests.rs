@@ -234,3 +234,17 @@ fn without_a_backup_of_the_release_the_newest_one_that_fits_is_taken() {
     let restore = DataChange::RestoreStack { wanted, if_latest: false, scope: RestoreScope::default() };
     assert_eq!(shop.cluster.state.plan_data_with_release(&slot(STACK), restore).unwrap().release, 3);
 }
+
+#[test]
+fn the_backup_of_a_release_that_failed_long_ago_yields_to_a_newer_one_that_fits() {
+    let mut shop = Shop::with_backups_first();
+    shop.deploy_after_backup(2);
+    shop.advance(ReleaseStep::Fail { service: service("shop-web"), because: "it was stopped".to_owned() });
+    shop.advance(ReleaseStep::Conclude);
+    shop.back_up();
+    let find_id = |shop: &Shop| shop.cluster.state.find_fitting_backup(&project(), 1).unwrap().id;
+    assert_eq!(find_id(&shop), BackupId(1));
+    shop.owner_keys = "";
+    shop.release(3);
+    assert_eq!(find_id(&shop), BackupId(2));
+}
