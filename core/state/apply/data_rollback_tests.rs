@@ -8,7 +8,7 @@ use quorate_model::stack_volumes::RestoreScope;
 use super::step_history_tests::{STACK, Shop, project};
 use super::testkit::{node, service, slot};
 use crate::command::{Command, DataChange, DataRollbackOrder, ReleaseStep};
-use crate::{DataRollbackStage, ReleaseFate, ReleaseTurn};
+use crate::{DataRollbackStage, ReleaseFate, ReleaseTurn, RolloutStage};
 
 const TAKES_BACKUP: &str = ", before_release: backup";
 
@@ -35,7 +35,15 @@ impl Shop {
 
     fn release_after_backup(&mut self, tag: u32) {
         self.deploy_after_backup(tag);
+        self.finish_with_rollouts();
+    }
+
+    /// No planner promotes the rollouts here, so the services would keep their earlier versions.
+    fn finish_with_rollouts(&mut self) {
         self.finish_release();
+        for name in self.cluster.state.rollouts.clone().keys() {
+            self.cluster.state.rollouts.update(name, |progress| progress.stage = RolloutStage::Done);
+        }
     }
 
     /// The image that the web server would start in now.
@@ -216,17 +224,19 @@ fn a_release_that_cannot_be_deployed_after_the_stop_leaves_the_data_as_they_were
 #[test]
 fn without_a_backup_of_the_release_the_newest_one_that_fits_is_taken() {
     let mut shop = Shop::new("shop-db", STACK);
-    shop.release(2);
+    shop.deploy(2);
+    shop.finish_with_rollouts();
     assert!(shop.cluster.state.plan_data_rollback(&project(), None, None).is_err());
     shop.back_up();
     shop.back_up();
-    shop.release(3);
+    shop.deploy(3);
+    shop.finish_with_rollouts();
     shop.back_up();
     assert!(shop.cluster.state.plan_data_rollback(&project(), Some(1), None).is_err());
     assert!(shop.cluster.state.plan_data_rollback(&project(), None, Some(BackupId(1))).is_err());
     // The operator has tried a plain rollback first.
     shop.ask(Command::RollBack { service: service("shop"), to: Some(Version(2)) });
-    shop.finish_release();
+    shop.finish_with_rollouts();
     let id = shop.download_for_rollback(Some(2));
     shop.start_on_backup(id);
     assert_eq!((id, shop.web_image().as_str(), shop.judge()), (BackupId(2), "app:2", None));

@@ -7,6 +7,7 @@ use quorate_model::project_database::ProjectDatabase;
 use quorate_model::project_database::backup::BackupDatabase;
 use quorate_model::spec::ServiceSpec;
 use quorate_model::stack_volumes::RestoreScope;
+use quorate_model::units::Millis;
 
 use super::step_history_tests::{STACK, Shop, project};
 use super::testkit::{service, slot};
@@ -108,9 +109,9 @@ fn a_restore_of_the_server_is_a_mismatch_that_a_restore_of_the_project_ends() {
 }
 
 #[test]
-fn a_failover_to_a_copy_of_any_age_repeats_no_step_of_the_database() {
+fn a_failover_to_a_copy_from_before_a_step_of_the_database_does_not_repeat_it() {
     let mut shop = Shop::with_database();
-    shop.fail_over(None);
+    shop.fail_over(Some(Millis(50 * 60_000)));
     assert!(!shop.is_step_due());
     assert_eq!(shop.judge(), None);
 }

@@ -110,7 +110,7 @@ fn going_back_runs_the_rollback_of_the_command_line() {
 fn a_release_with_a_backup_offers_its_data_too_and_asks_for_the_name() {
     let with_data = ["rollback", "shop", "--to", "38", "--with-data", "--confirm", "shop"];
     for (pressed, expected) in
-        [(&["1", "y"][..], &with_data[..4]), (&["2", "type:shop", "enter"], &with_data)]
+        [(&["1", "y"][..], &with_data[..4]), (&["2", "type:shop", "ctrl-x"], &with_data)]
     {
         let mut cockpit = open(Done, &["j", "j", "j", "j", "R"]);
         assert_has_row(&cockpit.screen(), &["code and data", "1f0c22ab"]);
