@@ -100,7 +100,11 @@ impl FollowedAdvice {
 }
 
 fn find_data(act: &Act, world: &SimWorld) -> Option<(SlotData, bool, Option<DatabaseVersion>)> {
-    let (Act::UseCopy(slot, ..) | Act::Restore(slot, _) | Act::StartEmpty(slot) | Act::KeepData(slot)) = act
+    let (Act::UseCopy(slot, ..)
+    | Act::Restore(slot, _)
+    | Act::StartEmpty(slot)
+    | Act::KeepData(slot)
+    | Act::AcceptSteps(slot)) = act
     else {
         return None;
     };
