@@ -60,6 +60,11 @@ impl DatabaseVersions {
         self.replaced.iter().any(|replaced| replaced.version == version)
     }
 
+    /// False for a version that was only found on the server, such as one from before the project was deleted.
+    pub(crate) fn has_run_on(&self, version: DatabaseVersion) -> bool {
+        self.periods.windows(2).any(|pair| pair[0].version == version && pair[1].since != UNMARKED)
+    }
+
     fn is_in_use(&self, version: DatabaseVersion) -> bool {
         version == self.current()
             || self.wanted == Some(version)

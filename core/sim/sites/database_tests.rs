@@ -257,6 +257,13 @@ fn a_recovery_that_may_have_forgotten_a_rotation_waits_for_the_login() {
     site.run_until(is_usable).unwrap();
 }
 
+/// A project is deleted and deployed again, runs its steps, and is then given a database from before its deletion.
+#[test]
+fn a_database_that_was_only_found_on_its_server_may_lack_any_step() {
+    let outcome = run(FIRST_DATABASE_SEED + 95, &SimOptions { site: true, ..SimOptions::default() });
+    assert_eq!(outcome.violations.first(), None);
+}
+
 #[test]
 fn sites_with_databases_break_no_invariant() {
     let mut report = SeedsReport::default();

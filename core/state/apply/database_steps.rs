@@ -4,6 +4,7 @@
 //! the restored one gets the doubts, so that a mismatch is reported once, where the operator has caused it.
 
 use quorate_model::ids::{SlotId, Token};
+use quorate_model::units::WallMs;
 
 use super::EntryApplier;
 use super::step_histories::find_oldest_generation;
@@ -26,7 +27,10 @@ impl EntryApplier<'_> {
         let replaced = state.list_replaced_databases(slot).iter().find(|it| Some(it.version) == wanted);
         let steps = state.steps_on(slot);
         let Some(replaced) = replaced.filter(|_| steps.is_used()) else { return };
-        let history = steps.find_history_before(replaced.at);
+        let is_dated = state.find_database_versions(slot).is_some_and(|it| it.has_run_on(replaced.version));
+        let mut history = steps.find_history_before(if is_dated { replaced.at } else { WallMs(0) });
+        // The time at which a version was found on the server says nothing of its steps.
+        history.iter_mut().for_each(|mark| mark.is_uncertain |= !is_dated);
         self.replace_marks(slot, generation, history, Some(&[name_database_part()].into()), true);
     }
 
