@@ -1,5 +1,6 @@
-//! Carries the orders of simulated nodes to the simulated PostgreSQL. An order may arrive late, and its answer may be lost.
+//! How an order reaches the simulated PostgreSQL: at once, late or never, and with or without its answer.
 
+use quorate_model::ids::Token;
 use quorate_model::project_database::orders::{
     DatabaseAnswer, DatabaseFault, DatabaseOrder, DatabaseRequest,
 };
@@ -52,7 +53,7 @@ impl SimContext {
     }
 
     pub(crate) fn receive_late_order(&mut self, request: &DatabaseRequest) {
-        if self.database_server.find_primary(self.now_us).is_some() {
+        if self.database_server.find_primary_host(self.now_us).is_some() {
             self.count_event(CoverageEvent::LateDatabaseOrders);
             if self.carry_out_order(request) == Err(DatabaseFault::Outdated) {
                 self.count_event(CoverageEvent::LateExchangesRefused);

@@ -52,7 +52,7 @@ pub(crate) struct SimProjectDatabases {
 
 /// The member that has last acknowledged a write.
 #[derive(Debug, Clone)]
-pub(super) struct ServingMember {
+struct ServingMember {
     host: usize,
     id: InstanceId,
     term: u64,
@@ -113,7 +113,7 @@ impl SimDatabaseServer {
         Some(&mut own.versions.get_mut(&own.live?)?.contents)
     }
 
-    pub(super) fn find_primary(&self, now_us: u64) -> Option<&ServingMember> {
+    fn find_primary(&self, now_us: u64) -> Option<&ServingMember> {
         self.primary.as_ref().filter(|primary| now_us < primary.seen_us + PRIMARY_SILENCE_US)
     }
 

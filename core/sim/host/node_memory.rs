@@ -29,13 +29,6 @@ use crate::host::messages::{ProposalOrigin, SimLeaderReport, SimMessage};
 use crate::raft_model::SimReplica;
 use crate::{CoverageEvent, releases};
 
-/// A load that has asked State for a version of its own.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct AskedLoad {
-    pub(super) earlier: Option<DatabaseVersion>,
-    pub(super) at_us: u64,
-}
-
 #[derive(Clone)]
 pub(crate) struct SimNode {
     /// Unique among all processes of the run; also its pid.
@@ -146,6 +139,13 @@ impl SimNode {
             shutdown: None,
         })
     }
+}
+
+/// A load that has asked State for a version of its own.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AskedLoad {
+    pub(super) earlier: Option<DatabaseVersion>,
+    pub(super) at_us: u64,
 }
 
 #[derive(Debug, Clone, Default)]

@@ -1,4 +1,4 @@
-//! What the checkers of projects' databases look up in State.
+//! What the checkers of the databases of projects look up in State.
 
 use quorate_model::ids::{GroupName, ServiceName, SlotId};
 use quorate_state::{Claim, State};

@@ -11,7 +11,7 @@ use quorate_state::{
     ReleaseTurn, RolloutStage, ServiceRecord, State, slot_range,
 };
 
-use super::project_databases;
+use super::database_liveness;
 use crate::host::SimHost;
 use crate::host::context::SimContext;
 use crate::host::node_memory::SimNode;
@@ -40,7 +40,7 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
     if let Some((node, _)) = state.nodes.iter().find(|(_, record)| record.is_lost()) {
         return Err(format!("{node} is still lost"));
     }
-    let lacks_server = |name: &ServiceName| project_databases::lacks_server(state, name, ctx);
+    let lacks_server = |name: &ServiceName| database_liveness::lacks_server(state, name, ctx);
     let unfinished = state.candidates.iter().find(|(_, it)| {
         !is_release_without_room(state, leader, hosts, it) && !it.changes.keys().any(lacks_server)
     });
@@ -85,7 +85,7 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
         return Err(format!("{name} is still being rebalanced"));
     }
     super::primaries::check_serving(state, hosts, ctx)?;
-    project_databases::check_at_rest(state, ctx)?;
+    database_liveness::check_at_rest(state, ctx)?;
     check_jobs(state, leader, hosts, ctx)?;
     check_wanted_slots(state, leader, hosts, ctx)
 }
@@ -125,7 +125,7 @@ fn check_wanted_slots(
             return Err(format!("{name} is still being deleted: {left:?}"));
         }
         for slot in state.replica_slots(service) {
-            if !state.is_slot_wanted(&slot) || project_databases::lacks_server(state, name, ctx) {
+            if !state.is_slot_wanted(&slot) || database_liveness::lacks_server(state, name, ctx) {
                 continue;
             }
             let subject = Subject::Slot(slot.clone());
@@ -365,7 +365,7 @@ fn check_jobs(state: &State, leader: &SimNode, hosts: &[SimHost], ctx: &SimConte
         return Err(format!("the schedule of {name} has not caught up: {job:?}"));
     }
     let lacks_room = state.jobs.keys().flat_map(|job| state.slots.range(slot_range(job))).any(|(slot, _)| {
-        has_no_room(state, leader, hosts, slot) || project_databases::lacks_server(state, &slot.service, ctx)
+        has_no_room(state, leader, hosts, slot) || database_liveness::lacks_server(state, &slot.service, ctx)
     });
     state
         .open_runs

@@ -18,6 +18,7 @@ mod data_history;
 mod data_rollbacks;
 mod database_access;
 mod database_choice;
+mod database_liveness;
 mod database_lookups;
 mod database_neighbours;
 mod deadline;

@@ -1,16 +1,16 @@
-//! Shows what happens to the databases of projects to their checkers, and says when those have come to rest.
+//! Shows what happens to the databases of projects to their checkers.
 
-use quorate_model::ids::{Revision, ServiceName};
+use quorate_model::ids::Revision;
 use quorate_state::State;
 use quorate_state::command::{Actor, Command, Proposal};
 
 use super::data_rollbacks::DataRollbackChecker;
 use super::database_choice::ChoiceChecker;
-use super::database_lookups::{find_claim, name_stack_slot};
+use super::database_lookups::find_claim;
 use super::database_neighbours::NeighbourChecker;
 use super::kept_databases::KeptDatabaseChecker;
 use super::{InvariantBreach, InvariantCheckers, database_access};
-use crate::ground_truth::{CheckResult, TrueEvent};
+use crate::ground_truth::TrueEvent;
 use crate::host::SimHost;
 use crate::host::context::SimContext;
 
@@ -103,32 +103,4 @@ impl InvariantCheckers {
         let Some(state) = &self.data.state else { return Ok(()) };
         self.name_breach(ROLLS_BACK, self.databases.rollbacks.check_settled(state, hosts))
     }
-}
-
-/// True if the service belongs to a project with a database, whose server truly takes no writes. `check_serving` judges
-/// whether that is right.
-pub(super) fn lacks_server(state: &State, name: &ServiceName, ctx: &SimContext) -> bool {
-    let project = state.services.get(name).and_then(|service| service.spec.group.as_ref());
-    project.is_some_and(|project| state.project_databases.contains_key(project))
-        && ctx.database_server.find_primary_host(ctx.now_us).is_none()
-}
-
-/// After the heal, a server with a primary has done all that is asked of it.
-pub(super) fn check_at_rest(state: &State, ctx: &SimContext) -> CheckResult {
-    if ctx.database_server.find_primary_host(ctx.now_us).is_none() {
-        return Ok(());
-    }
-    for project in state.project_databases.keys() {
-        if let Some(duty) = state.list_project_duties(project).first() {
-            return Err(format!("the database of {project} still needs {:?}", duty.task));
-        }
-        let Some(slot) = name_stack_slot(project) else { continue };
-        if state.find_open_restore(&slot).is_some() && state.find_dumped_database(&slot).is_some() {
-            return Err(format!(
-                "the restore of {project} is not answered: {:?}",
-                state.find_data_rollback(project)
-            ));
-        }
-    }
-    Ok(())
 }

@@ -44,7 +44,9 @@ impl ServerChecker {
         if let Some(Command::StopService { service }) = asked {
             self.0.insert(service.clone());
         }
-        for (name, _) in after.services.iter().filter(|(name, it)| it.stopped && !self.0.contains(*name)) {
+        for (name, _) in
+            after.services.iter().filter(|(name, it)| it.stopped && !it.deleting && !self.0.contains(*name))
+        {
             let Some(project) = after.project_of(name).filter(|it| !after.candidates.contains_key(it)) else {
                 continue;
             };
