@@ -42,7 +42,6 @@ page   cockpit         -            quorate bench cockpit --time 10s
 page   history         -            quorate bench history
 page   idle            etcd         quorate bench idle --time 20s --peer etcd
 page   patroni         -            tests/long.sh patroni 3
-page   database        -            tests/long.sh large-database
 extra  placement       -            quorate bench cluster --instances 500 --time 0s
 extra  cluster         -            quorate bench cluster
 extra  idle-instances  -            quorate bench idle --time 20s --instances 100
@@ -50,6 +49,7 @@ extra  downtime        -            tests/long.sh site table 1,2,3,5,7
 extra  keepalived      -            tests/long.sh keepalived 3
 extra  reboot          -            tests/long.sh reboot 3
 extra  names           -            tests/long.sh name-cost
+extra  database        -            tests/long.sh large-database
 extra  paced-mariadb   -            tests/long.sh paced-mariadb
 extra  release         -            tests/long.sh site laptop speed
 extra  front-speed     -            tests/long.sh site front speed
