@@ -188,7 +188,10 @@ impl DataHistory {
         for (slot, data) in state.data.iter() {
             let history = self.slots.entry(slot.clone()).or_default();
             if let Some(pending) = data.pending.as_ref().filter(|it| it.generation == state.current_token()) {
-                let may_lose = data.choice.is_some() || state.max_loss_of(&slot.service) == MaxLoss::All;
+                let has_no_files = is_stack_without_files(state, slot);
+                let may_lose = data.choice.is_some()
+                    || has_no_files
+                    || state.stated_max_loss_of(&slot.service) == MaxLoss::All;
                 let bounded = find_bounded_loss(state, slot, pending).filter(|_| !may_lose);
                 history.bounded_losses.extend(bounded.map(|bounded| (pending.generation, bounded)));
                 *history.may_lose.entry(pending.generation).or_default() |= may_lose || bounded.is_some();
@@ -201,8 +204,7 @@ impl DataHistory {
                 // A front orders its certificates again, so nobody is asked about those that a failover leaves behind.
                 let is_front =
                     state.services.get(&slot.service).is_some_and(|service| service.spec.front.is_some());
-                let is_replaceable = (is_front && may_lose && data.choice.is_none())
-                    || state.continues_without_files(slot, pending);
+                let is_replaceable = (is_front || has_no_files) && may_lose && data.choice.is_none();
                 let is_return =
                     left.any(|home| chosen == Some((home.node.clone(), home.marked_generation())));
                 // Below level 16, a return to data that were left behind gives up what was written since.
@@ -247,6 +249,18 @@ impl DataHistory {
             }
         }
     }
+}
+
+/// True for a stack that exists for its database, and has neither a volume nor a folder, nor one of an earlier release. This
+/// does not ask State's own rule, so that a fault in that rule shows as a loss.
+fn is_stack_without_files(state: &State, slot: &SlotId) -> bool {
+    let Some(spec) = state.services.get(&slot.service).map(|service| &service.spec) else { return false };
+    let names_none = spec.stack.as_ref().is_some_and(|it| it.volumes.is_empty() && it.folders.is_empty());
+    let keeps_none = state
+        .stacks
+        .get(&slot.service)
+        .is_some_and(|it| it.ledger.volumes.is_empty() && it.former_folders.is_empty());
+    spec.project_database.is_some() && names_none && keeps_none
 }
 
 /// If this grant is a failover to a standby copy: the generation that it replaces, and the lesser of what the service
