@@ -101,7 +101,13 @@ impl EntryApplier<'_> {
 
     /// Comes right before a generation becomes the newest.
     pub(super) fn confirm_database(&mut self, slot: &SlotId, generation: Token) {
-        let Some(version) = self.state.choose_live_version(slot, generation, None) else { return };
+        let version = self.state.choose_live_version(slot, generation, None);
+        if let Some((project, _)) =
+            self.state.find_owned_database(&slot.service).filter(|(_, it)| it.is_all_that_is_left)
+        {
+            self.state.project_databases.update(&project, |record| record.is_all_that_is_left = false);
+        }
+        let Some(version) = version else { return };
         let is_replaced = version != self.state.current_database_version(slot);
         let is_first = self.state.data_home(slot).is_none();
         self.finish_exchange(slot, generation, version);

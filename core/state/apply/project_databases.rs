@@ -217,8 +217,12 @@ impl EntryApplier<'_> {
         if !record.has_existed() {
             return self.forget_project_database(&project);
         }
-        let record =
-            ProjectDatabaseRecord { tenure: DatabaseTenure::Deleted(self.at), fault: None, ..record.clone() };
+        let record = ProjectDatabaseRecord {
+            tenure: DatabaseTenure::Deleted(self.at),
+            fault: None,
+            is_all_that_is_left: record.is_all_that_is_left || self.state.has_only_database(name),
+            ..record.clone()
+        };
         self.emit_database_note(
             &project,
             &record,

@@ -32,6 +32,9 @@ pub struct ProjectDatabaseRecord {
     pub login: Option<LoginRecord>,
     /// `None` until the first rotation of the password.
     pub rotation: Option<PasswordRotation>,
+    /// True from the deletion of a project that had no files until its next start. The database then has all of the project's
+    /// data, and is newer than its backups.
+    pub is_all_that_is_left: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +100,7 @@ impl ProjectDatabaseRecord {
             fault: None,
             login: None,
             rotation: None,
+            is_all_that_is_left: false,
         }
     }
 

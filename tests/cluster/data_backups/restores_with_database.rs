@@ -130,3 +130,24 @@ fn a_project_is_restored_with_its_database_and_can_return_while_its_neighbour_ke
     cluster.expect_text("deploy -f compose.yaml --name staging --wait", "staging");
     assert_eq!(read_notes(&cluster, "staging"), ["saved", "saved"]);
 }
+
+#[test]
+fn a_deleted_project_without_files_returns_to_its_database_and_not_to_its_backup() {
+    let storage = tempfile::tempdir().unwrap();
+    let image = make_image(storage.path(), "kept-database");
+    let cluster = form_with_server();
+    let project =
+        PROJECT.replace("    volumes: [\"files:/files\"]\n", "").replace("volumes: {files: {}}\n", "");
+    write_project(&cluster, &project, storage.path(), &image);
+    cluster.expect_text("deploy -f compose.yaml --wait", "shop");
+    let owner = name_owner_role(&"shop".parse().unwrap());
+    run_sql(&cluster, "shop", &format!("set role {owner}; create table note as select 'saved' word"));
+    cluster.expect_text("backups shop --now", "made the backup");
+    run_sql(&cluster, "shop", "update note set word = 'later'");
+
+    cluster.expect_text("delete shop --wait", "is kept as long as");
+    cluster.expect_text("deploy -f compose.yaml --wait", "back, with its data");
+    assert_eq!(run_sql(&cluster, "shop", "table note"), "later");
+    cluster.expect_text("state shop --restore latest --confirm shop --wait", "will get the backup");
+    cluster.expect_text("backups shop --now", "made the backup");
+}
