@@ -141,6 +141,10 @@ impl Cluster {
         self.acknowledge(at, token);
     }
 
+    fn find_tenure(&self) -> DatabaseTenure {
+        self.state.project_databases.get(&group("shop")).unwrap().tenure
+    }
+
     fn delete_shop(&mut self) {
         for name in ["shop-web", "shop.stack"] {
             self.ok(Command::DeleteService { service: service(name) });
@@ -287,10 +291,21 @@ fn a_deleted_project_gets_its_database_back_until_that_is_purged() {
     assert_eq!(list_expiries(&[], true, 1_499), []);
     let expiry = list_expiries(&[], true, 1_500).remove(0);
     cluster.ok(expiry);
-    assert_eq!(cluster.state.project_databases.get(&group("shop")).unwrap().tenure, DatabaseTenure::Purging);
+    assert_eq!(cluster.find_tenure(), DatabaseTenure::Purging);
     cluster.ok(shop(1, database("shop")));
     assert!(matches!(cluster.find_web_wait(), Some(DatabaseWait::Purging { .. })));
     assert_eq!(cluster.do_duties()[..2], [DatabaseTask::Purge, provide(DatabaseOrigin::New)]);
+}
+
+#[test]
+fn a_project_that_returns_without_a_stack_keeps_its_database_until_it_is_deleted_again() {
+    let mut cluster = Cluster::with_shop(database("shop"));
+    cluster.delete_shop();
+    cluster.deploy("shop-web", "group: shop");
+    cluster.ok(Command::PurgeService { service: service("shop.stack") });
+    assert_eq!(cluster.find_tenure(), DatabaseTenure::Owned);
+    cluster.ok(Command::DeleteService { service: service("shop-web") });
+    assert!(matches!(cluster.find_tenure(), DatabaseTenure::Deleted(_)));
 }
 
 #[test]

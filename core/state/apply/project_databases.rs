@@ -13,7 +13,7 @@ use quorate_model::units::WallMs;
 use super::{CommandResult, EntryApplier, refused};
 use crate::command::DatabaseAction;
 use crate::event::Severity;
-use crate::{Act, DatabaseTenure, ProjectDatabaseRecord, Rejection, Reply, advise};
+use crate::{Act, DatabaseTenure, ProjectDatabaseRecord, Rejection, Reply, ServiceRecord, advise};
 
 impl EntryApplier<'_> {
     /// Comes after these specs are stored. The caller undoes a refusal.
@@ -30,12 +30,34 @@ impl EntryApplier<'_> {
                         format!("{} is not the stack of a project, so it cannot own a database", spec.name);
                     return Err(refused(because, "write x-quorate.database in a Compose file"));
                 }
-                (None, None) => {}
+                (None, None) => {
+                    // Without a stack, the project may still use its database through a login of its own.
+                    if let Some(project) = spec.group.as_ref().filter(|it| !self.has_live_stack(it)) {
+                        self.keep_unnamed_database(project)?;
+                    }
+                }
             }
         }
         specs.iter().try_for_each(|spec| {
             self.check_database_use(spec).map_err(|refusal| refusal.about(&spec.name, "uses_database"))
         })
+    }
+
+    fn has_live_stack(&self, project: &GroupName) -> bool {
+        let stack = ServiceName::of_stack(project.as_str()).ok();
+        stack.and_then(|name| self.state.services.get(&name)).is_some_and(|stack| !stack.deleting)
+    }
+
+    /// The project whose database loses its owner with the deletion of this service: its stack, or its last service.
+    fn find_ending_project(&self, name: &ServiceName) -> Option<GroupName> {
+        if let Some((project, _)) = self.state.find_owned_database(name) {
+            return Some(project);
+        }
+        let project = self.state.services.get(name)?.spec.group.clone()?;
+        let is_left = |it: &ServiceRecord| !it.deleting && it.spec.group.as_ref() == Some(&project);
+        let has_ended =
+            self.state.project_databases.contains_key(&project) && !self.state.services.values().any(is_left);
+        has_ended.then_some(project)
     }
 
     fn own_database(
@@ -210,7 +232,8 @@ impl EntryApplier<'_> {
 
     /// Comes when the deletion of a service begins.
     pub(super) fn keep_deleted_database(&mut self, name: &ServiceName) {
-        let Some((project, record)) = self.state.find_owned_database(name) else { return };
+        let Some(project) = self.find_ending_project(name) else { return };
+        let Some(record) = self.state.project_databases.get(&project) else { return };
         if record.tenure != DatabaseTenure::Owned {
             return;
         }
@@ -234,10 +257,15 @@ impl EntryApplier<'_> {
 
     /// Comes with the purge of a stack or of a server.
     pub(super) fn purge_databases(&mut self, name: &ServiceName) {
-        if let Some((project, _)) = self
-            .state
-            .find_owned_database(name)
-            .filter(|(_, it)| it.has_existed() && it.tenure != DatabaseTenure::Disowning)
+        // A project that has returned without a stack keeps its database when its former volumes are purged.
+        let has_stack = self.state.services.contains_key(name);
+        let may_go = |record: &ProjectDatabaseRecord| match record.tenure {
+            DatabaseTenure::Owned => has_stack,
+            DatabaseTenure::Deleted(_) | DatabaseTenure::Purging => true,
+            DatabaseTenure::Disowning => false,
+        };
+        if let Some((project, _)) =
+            self.state.find_owned_database(name).filter(|(_, it)| it.has_existed() && may_go(it))
         {
             self.begin_database_purge(&project);
         }
