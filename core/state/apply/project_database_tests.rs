@@ -11,6 +11,7 @@ use quorate_model::project_database::{DatabaseLogin, ProjectDatabase};
 use quorate_model::spec::{SpecDefaults, parse_service, parse_services};
 use quorate_model::units::{Millis, WallMs};
 
+use super::recovery_tests::forced;
 use super::testkit::{Cluster, node, service, slot};
 use crate::command::{
     Command, DataChange, DatabaseAction, DatabaseTask, DutyOutcome, ReleaseOrder, ReleaseStep,
@@ -305,6 +306,16 @@ fn a_project_that_returns_without_a_stack_keeps_its_database_until_it_is_deleted
     cluster.ok(Command::PurgeService { service: service("shop.stack") });
     assert_eq!(cluster.find_tenure(), DatabaseTenure::Owned);
     cluster.ok(Command::DeleteService { service: service("shop-web") });
+    assert!(matches!(cluster.find_tenure(), DatabaseTenure::Deleted(_)));
+}
+
+#[test]
+fn a_recovery_calls_an_unfinished_purge_off() {
+    let mut cluster = Cluster::with_shop(database("shop"));
+    cluster.delete_shop();
+    cluster.ok(Command::PurgeService { service: service("shop.stack") });
+    assert_eq!(cluster.find_tenure(), DatabaseTenure::Purging);
+    cluster.ok(forced(&["n2"]));
     assert!(matches!(cluster.find_tenure(), DatabaseTenure::Deleted(_)));
 }
 

@@ -285,6 +285,21 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
+    /// The part of the log that is lost may have deployed a deleted project again, and its database may have new writes. So
+    /// an unfinished purge is called off, and the time of keeping begins again.
+    pub(super) fn recover_deleted_databases(&mut self) {
+        for (project, record) in self.state.project_databases.clone().iter() {
+            if matches!(record.tenure, DatabaseTenure::Deleted(_) | DatabaseTenure::Purging) {
+                let tenure = if self.has_live_stack(project) {
+                    DatabaseTenure::Owned
+                } else {
+                    DatabaseTenure::Deleted(self.at)
+                };
+                self.state.project_databases.update(project, |record| record.tenure = tenure);
+            }
+        }
+    }
+
     fn begin_database_purge(&mut self, project: &GroupName) {
         self.state.project_databases.update(project, |record| {
             record.tenure = DatabaseTenure::Purging;

@@ -99,6 +99,7 @@ impl EntryApplier<'_> {
         self.keep_leaving_survivors(&survivors);
         self.recover_data();
         self.recover_database_versions();
+        self.recover_deleted_databases();
         // In the part of the log that is lost, a rotation may have closed the login that is recorded here.
         self.state.doubt_project_databases(None);
         self.lapse_with_recovery();
