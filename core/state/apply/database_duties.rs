@@ -2,6 +2,7 @@
 //! stage.
 
 use quorate_model::ids::{GroupName, ServiceName};
+use quorate_model::project_database::DatabaseVersion;
 use quorate_model::project_database::orders::{DatabaseFault, DatabaseOrigin};
 use quorate_model::spec::ServiceRole;
 
@@ -158,6 +159,18 @@ impl EntryApplier<'_> {
                     record.wanted.server, record.wanted.name
                 ),
                 "only a missing database is replaced by an empty one",
+            ));
+        }
+        // An empty database becomes the version `first`, and the server lets it replace no other of that name.
+        let versions = project.name_whole().and_then(|owner| self.state.database_versions.get(&owner));
+        let first = DatabaseVersion::First;
+        if versions.is_some_and(|it| it.is_protected(first) || it.given_up.contains(&first)) {
+            return Err(refused(
+                format!("{} still keeps the replaced database {first} of {project}", record.wanted.server),
+                format!(
+                    "return to it with `quorate state {project} --use-database {first}`, or first erase it with \
+                     `quorate state {project} --keep`"
+                ),
             ));
         }
         record.origin = DatabaseOrigin::New;

@@ -7,7 +7,7 @@ use quorate_model::ids::{GroupName, Token};
 use quorate_model::level::FeatureLevel;
 use quorate_model::primary::MemberDuty;
 use quorate_model::project_database::orders::{DatabaseFault, DatabaseOrigin};
-use quorate_model::project_database::{DatabaseLogin, ProjectDatabase};
+use quorate_model::project_database::{DatabaseLogin, DatabaseVersion, ProjectDatabase};
 use quorate_model::spec::{SpecDefaults, parse_service, parse_services};
 use quorate_model::units::{Millis, WallMs};
 
@@ -18,7 +18,10 @@ use crate::command::{
 };
 use crate::plan_report::DatabaseWait;
 use crate::primaries::RoleHolder;
-use crate::{DatabaseTenure, PartScope, PartSource, ReleaseFate, ReleaseTurn, ReportedData, SealedPassword};
+use crate::{
+    DatabaseTenure, DatabaseVersions, PartScope, PartSource, ReleaseFate, ReleaseTurn, ReportedData,
+    SealedPassword,
+};
 
 fn group(name: &str) -> GroupName {
     name.parse().unwrap()
@@ -196,6 +199,16 @@ fn a_missing_database_is_replaced_by_an_empty_one_only_on_request() {
         tasks[..],
         [DatabaseTask::Provide { origin: DatabaseOrigin::Kept, .. }, DatabaseTask::OpenLogin(..)]
     ));
+    let stack = service("shop.stack");
+    let mut versions = DatabaseVersions::default();
+    versions.begin_period(
+        cluster.state.current_token(),
+        DatabaseVersion::Restored(cluster.state.current_token()),
+        WallMs(0),
+    );
+    cluster.state.database_versions.insert(stack.clone(), versions);
+    cluster.refused(steer(DatabaseAction::CreateEmpty));
+    cluster.state.database_versions.update(&stack, |versions| versions.replaced.clear());
     cluster.ok(steer(DatabaseAction::CreateEmpty));
     assert_eq!(cluster.do_duties()[0], provide(DatabaseOrigin::New));
     assert_eq!(cluster.find_web_wait(), None);
