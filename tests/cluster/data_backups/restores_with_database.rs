@@ -150,4 +150,14 @@ fn a_deleted_project_without_files_returns_to_its_database_and_not_to_its_backup
     assert_eq!(run_sql(&cluster, "shop", "table note"), "later");
     cluster.expect_text("state shop --restore latest --confirm shop --wait", "will get the backup");
     cluster.expect_text("backups shop --now", "made the backup");
+
+    // The replaced database must not keep its name from the next owner.
+    cluster.expect_text("delete shop --wait", "is kept as long as");
+    cluster.expect_text("state shop --disown-database --wait", "");
+    let adopting = project.replace("database: db", "database: {server: db, name: shop, adopt: true}");
+    write_project(&cluster, &adopting.replacen("name: shop", "name: store", 1), storage.path(), &image);
+    cluster.expect_text("deploy -f compose.yaml --wait", "store will adopt");
+    cluster.expect_text("backups store --now", "made the backup");
+    cluster.expect_text("state store --restore latest --confirm store --wait", "will get the backup");
+    assert_eq!(run_sql(&cluster, "shop", "table note"), "saved");
 }

@@ -80,6 +80,13 @@ impl Project<'_> {
                     statements.push(format!("revoke {former} from {}", quote_name(&login)));
                 }
             }
+            // A later owner needs the reserved names for its own versions. An administrator can open or drop these.
+            statements.extend(self.session.select::<Vec<String>>(&format!(
+                "array(select format('alter database %I allow_connections true; alter database %1$I rename to %I',
+                    datname, 'former_database_' || oid)
+                    from pg_database where datname in (select database from quorate.versions where {}))",
+                self.has_key()
+            ))?);
             for table in ["versions", "databases"] {
                 statements.push(format!("delete from quorate.{table} where {}", self.has_key()));
             }
