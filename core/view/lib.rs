@@ -34,7 +34,6 @@ use std::collections::BTreeMap;
 pub use builder::ViewBuilder;
 pub use data::advice::{WayOut, describe_data, describe_data_wait, list_ways_out};
 pub use data::backups::{DataBackupView, DataBackupsView};
-pub use data::database_versions::{DatabaseVersionsView, ReplacedDatabaseView};
 pub use data::deleted::{describe_deletion, format_days, left_data};
 pub use data::list::items::{DataItem, DataRemains, describe_backup_gaps};
 pub use data::list::model::{ClusterRepositoryView, CoverStatus, DataCover, DataKind, DeclaredData};
@@ -55,6 +54,7 @@ pub use model::data::{
     CopyLimitsView, DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView, ObstacleView,
     StandbyView,
 };
+pub use model::database_versions::{DatabaseVersionsView, ReplacedDatabaseView};
 pub use model::explanation::HostAlert;
 pub use model::fencing::{FenceMethodView, FenceRunView, FenceTestView, FencingView, MissingToolView};
 pub use model::jobs::JobView;

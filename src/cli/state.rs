@@ -489,11 +489,7 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
         None if data.choice.as_ref().is_some_and(|choice| choice.by != quorate_state::BY_RESTORE) => {
             format!("withdrew the choice of other data for {instance}")
         }
-        None if data
-            .find_database_versions()
-            .is_some_and(|it| !it.awaits_exchange && !it.replaced.is_empty())
-            && !data.is_reverted() =>
-        {
+        None if data.would_erase_databases() => {
             // Whoever is just too late to cancel a restore must not erase the way back instead.
             let what =
                 format!("{instance} keeps its current data, and its replaced databases will be erased");

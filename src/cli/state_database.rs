@@ -36,7 +36,7 @@ pub(super) fn describe_way_back(view: &ClusterView, member: &DataView) -> String
 
 /// The commands that bring back the replaced databases of a project that no copy of its files brings back.
 pub(super) fn list_database_choices(data: &DataView) -> String {
-    let replaced = data.find_database_versions().into_iter().flat_map(|versions| &versions.replaced);
+    let replaced = data.database_versions.iter().flat_map(|versions| &versions.replaced);
     let lines = replaced.filter(|replaced| replaced.copy.is_none() && data.choice.is_none()).map(|replaced| {
         let (stack, version) = (data.service.stack_name(), &replaced.version);
         format!(

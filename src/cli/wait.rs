@@ -346,7 +346,7 @@ fn choice_progress(view: &ClusterView, instance: &str) -> ServiceProgress {
     let row = view.instances.values().rfind(|row| row.slot == instance && row.finished.is_none());
     // A job's active run finishes on its current data, so do not wait for it.
     let row = row.filter(|row| !view.jobs.contains_key(&row.service) || row.state != InstanceState::Running);
-    let awaits_database = data.find_database_versions().is_some_and(|versions| versions.awaits_exchange);
+    let awaits_database = data.database_versions.as_ref().is_some_and(|versions| versions.awaits_exchange);
     match (row, &data.choice) {
         (Some(_), None) if awaits_database => {
             ServiceProgress::Doing(format!("the database of {instance} is exchanged"))

@@ -275,6 +275,7 @@ pub fn leave_writes(view: &mut ClusterView) {
         standby_trouble: None,
         copy_limits: Default::default(),
         backups: None,
+        database_versions: None,
         freeze_ms: None,
         volumes: Vec::new(),
     };

@@ -34,7 +34,7 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
     if data.has_replaced_data() {
         return ways;
     }
-    let has_replaced_database = data.find_database_versions().is_some_and(|it| !it.replaced.is_empty());
+    let has_replaced_database = data.database_versions.as_ref().is_some_and(|it| !it.replaced.is_empty());
     if data.choice.is_some() {
         let has_data = data.backups.as_ref().is_none_or(|backups| !backups.has_erased_data);
         ways.extend(has_data.then(|| way("the choice is withdrawn".to_owned(), Act::KeepData(slot.clone()))));
@@ -181,6 +181,7 @@ pub fn describe_data(data: &DataView, now: WallMs) -> Vec<String> {
     lines.extend(data.standbys.iter().map(|standby| standby.describe(instance)));
     lines.extend(data.standby_trouble.clone().filter(|trouble| !lines.contains(trouble)));
     lines.extend(describe_copy_limits(data));
+    lines.extend(data.database_versions.iter().flat_map(|versions| versions.describe(instance)));
     lines.extend(data.backups.iter().flat_map(|backups| backups.describe(instance)));
     lines
 }

@@ -68,9 +68,6 @@ pub struct DataBackupsView {
     /// Why a download has failed since they were erased or lost. The node keeps trying.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_failure: Option<String>,
-    /// What restores have left of a project's database.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub database_versions: Option<crate::DatabaseVersionsView>,
     /// The project whose release has to end before the next backup, because a dump would delay its migrations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_release: Option<GroupName>,
@@ -239,7 +236,6 @@ impl DataBackupsView {
                     .map(|why| format!("the latest restore of {instance} was refused: {why}")),
             )
             .chain(self.restore_remains.iter().cloned())
-            .chain(self.database_versions.iter().flat_map(|versions| versions.describe(instance)))
             .chain([format!("the backups of {instance} are in {}", self.repository)])
             .chain(
                 self.read_only
@@ -302,7 +298,6 @@ pub(crate) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
         restore_remains: describe_partial_copies(state, slot),
         restore_failure: state.find_restore_failure(slot).cloned(),
         has_erased_data: state.is_erased_for_restore(slot),
-        database_versions: None,
         awaited_release: state.find_release_before_dump(slot).cloned(),
     })
 }

@@ -261,6 +261,7 @@ impl DataRowTracker {
                     backups.restore_failure.or_else(|| find_download_failure(ctx, slot));
                 backups
             }),
+            database_versions: None,
             freeze_ms: find_freeze(ctx, slot),
             volumes: list_volumes(state, &slot.service),
         };

@@ -10,6 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::data::backups::{DataBackupView, DataBackupsView, select_advised_backups};
+use crate::model::database_versions::DatabaseVersionsView;
 use crate::wording::phrases::operator_name;
 
 /// The data of one instance of a service or job with a state folder, whether or not the instance runs.
@@ -48,6 +49,9 @@ pub struct DataView {
     /// The backups, if the service has `state.backup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<DataBackupsView>,
+    /// What restores have left of a project's database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database_versions: Option<DatabaseVersionsView>,
     /// For about how long the instance was frozen for its latest standby copy or backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze_ms: Option<Millis>,

@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod data;
+pub(crate) mod database_versions;
 pub(crate) mod explanation;
 pub(crate) mod fencing;
 pub(crate) mod jobs;

@@ -73,7 +73,7 @@ fn read_notes(cluster: &Cluster, project: &str) -> [String; 2] {
 fn await_replaced(cluster: &Cluster, count: usize) -> Value {
     await_some(&format!("{count} databases are replaced"), || {
         let state = cluster.json(0, &["state", "shop"])?;
-        let replaced = state["items"][0]["backups"]["database_versions"]["replaced"].as_array();
+        let replaced = state["items"][0]["database_versions"]["replaced"].as_array();
         let measured = replaced.filter(|all| all.len() == count && all.iter().all(|it| it["bytes"].is_u64()));
         measured.and_then(|all| all.last().cloned()).ok_or_else(|| state.to_string())
     })

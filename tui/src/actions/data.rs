@@ -50,7 +50,7 @@ fn list_decisions(app: &App, data: &DataView) -> Vec<DataDecision> {
     let mut decisions = Vec::new();
     if data.choice.is_some() {
         decisions.push(keep("withdraw the choice of other data"));
-    } else if !data.displaced.is_empty() && !data.is_reverted() {
+    } else if (!data.displaced.is_empty() && !data.is_reverted()) || data.would_erase_databases() {
         let current = data.newest_copy().and_then(|copy| copy.written_at);
         let written = current.map(|at| format!(" ({})", describe_last_write(app, at))).unwrap_or_default();
         decisions.push(keep(&format!("keep the current data{written}")));
@@ -105,7 +105,14 @@ pub(crate) fn ask_about_data(app: &mut App, decision: DataDecision) {
     let (Some(view), Ok(slot)) = (app.view.clone(), instance.parse()) else { return };
     let Some(data) = view.data.get(&instance) else { return };
     let key = app.keymap.name_key(UiCommand::ChooseData);
-    let (confirmation, notes, undo) = if change == DataChange::KeepCurrent {
+    let (confirmation, notes, undo) = if change == DataChange::KeepCurrent && data.would_erase_databases() {
+        let loss = ("the replaced databases are erased".to_owned(), TextRole::Critical);
+        (
+            Confirmation::TypeName,
+            vec![loss],
+            "none: no copy that needs one of them can be chosen afterwards".to_owned(),
+        )
+    } else if change == DataChange::KeepCurrent {
         let undo = format!("{key} offers the other copies for as long as their nodes keep them");
         let cleared = data
             .choice

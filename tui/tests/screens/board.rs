@@ -104,6 +104,7 @@ fn after_a_death() -> ClusterView {
         standby_trouble: None,
         copy_limits: Default::default(),
         backups: None,
+        database_versions: None,
         freeze_ms: None,
         volumes: Vec::new(),
     };

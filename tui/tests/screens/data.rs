@@ -6,8 +6,8 @@ use quorate_model::spec::MaxLoss;
 use quorate_model::units::WallMs;
 use quorate_tui::Msg;
 use quorate_view::{
-    ClusterView, DataChoiceView, DataCopyKind, DataCopyView, DataFate, DataView, DisplacedView, OutlookQuery,
-    Severity, StandbyView, VerdictWord,
+    ClusterView, DataChoiceView, DataCopyKind, DataCopyView, DataFate, DataView, DatabaseVersionsView,
+    DisplacedView, OutlookQuery, ReplacedDatabaseView, Severity, StandbyView, VerdictWord,
 };
 
 use crate::fixtures::{self, healthy, node_id, service_name};
@@ -56,6 +56,7 @@ pub fn displaced() -> ClusterView {
         standby_trouble: None,
         copy_limits: Default::default(),
         backups: None,
+        database_versions: None,
         freeze_ms: None,
         volumes: Vec::new(),
         waits: false,
@@ -112,6 +113,24 @@ fn keeping_the_current_data_is_confirmed_by_a_key_and_a_service_without_data_off
     assert_eq!(submitted_lines(&cockpit), ["quorate state orders-db/0 --keep"]);
     let mut cockpit = Keys::over(healthy(), 80, 24);
     assert!(!cockpit.press("V").screen().contains("WHICH DATA"));
+}
+
+#[test]
+fn keeping_the_current_data_takes_the_name_if_that_erases_a_database() {
+    let mut view = displaced();
+    let replaced = ReplacedDatabaseView { version: "first".to_owned(), at: view.at, bytes: None, copy: None };
+    Arc::make_mut(view.data.get_mut("orders-db/0").unwrap()).database_versions = Some(DatabaseVersionsView {
+        server: service_name("db"),
+        awaits_exchange: false,
+        replaced: vec![replaced],
+        unusable_copies: Vec::new(),
+    });
+    let mut cockpit = Keys::over(view, 80, 24);
+    cockpit.all(&["V", "1", "y", "backspace"]);
+    assert_shows(&cockpit, &["the replaced databases are erased"]);
+    assert!(submitted_lines(&cockpit).is_empty());
+    cockpit.all(&["type:orders-db/0", "ctrl-x"]);
+    assert_eq!(submitted_lines(&cockpit), ["quorate state orders-db/0 --keep"]);
 }
 
 #[test]
