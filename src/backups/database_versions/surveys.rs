@@ -79,7 +79,7 @@ impl DatabaseSurveys {
             let task = spawn_blocking(move || match survey(&*node, &own_slot, generation) {
                 Ok(()) => *own_success.get_or_init(|| ()),
                 Err(error) => {
-                    tracing::debug!(slot = %own_slot, "its database cannot be surveyed yet: {error:#}")
+                    tracing::debug!(slot = %own_slot, "its database cannot be surveyed yet: {error:#}");
                 }
             });
             self.latest.insert(slot, StartedSurvey { inputs, at: Instant::now(), task, success });

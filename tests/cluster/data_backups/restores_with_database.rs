@@ -108,7 +108,7 @@ fn a_project_is_restored_with_its_database_and_can_return_while_its_neighbour_ke
 
     cluster.expect_text("state shop --restore latest --database --confirm shop --wait", "only the database");
     assert_eq!(read_notes(&cluster, "shop"), ["later", "saved"]);
-    await_replaced(&cluster, 2);
+    let with_later_rows = await_replaced(&cluster, 2)["copy"].as_str().unwrap().to_owned();
     let version = undone["version"].as_str().unwrap();
     cluster.expect_text(&format!("state shop --use-database {version} --confirm shop --wait"), "will get");
     assert_eq!(read_notes(&cluster, "shop"), ["later", "restored"]);
@@ -121,7 +121,8 @@ fn a_project_is_restored_with_its_database_and_can_return_while_its_neighbour_ke
         let names = run_sql(&cluster, "postgres", sql);
         if names == "blog shop" { Ok(()) } else { Err(names) }
     });
-    cluster.expect_failure(&format!("state shop --use-copy {before} --confirm shop"), "no longer kept");
+    cluster
+        .expect_failure(&format!("state shop --use-copy {with_later_rows} --confirm shop"), "no longer kept");
     assert_eq!(read_notes(&cluster, "shop"), ["later", "restored"]);
     assert_eq!(read_notes(&cluster, "blog"), ["later", "later"]);
     assert_eq!(list_neighbours(), neighbour);
