@@ -100,7 +100,7 @@ fn write_statement(statement: &mut Statement, output: &mut impl Write) -> anyhow
             None => output.write_all(&statement.text)?,
         },
         Treatment::CreateExtension => {
-            output.write_all(&[before, prepare_extension(code).as_bytes(), code].concat())?
+            output.write_all(&[before, prepare_extension(code).as_bytes(), code].concat())?;
         }
     }
     if let ["set", "standard_conforming_strings", .., value] = words[..] {

@@ -92,13 +92,13 @@ fn carry_out(pg: &Postgres, input: &ClusterRequest) -> anyhow::Result<DatabaseFa
             project.check(*origin, extensions, has_records)?;
         }
         DatabaseOrder::CheckLoad { extensions, bytes } => {
-            project.check_load(extensions, *bytes, 0, has_records)?
+            project.check_load(extensions, *bytes, 0, has_records)?;
         }
         DatabaseOrder::Provide { origin, extensions } => project.provide(*origin, extensions)?,
         DatabaseOrder::OpenLogin { login, password } => project.open_login(*login, password)?,
         DatabaseOrder::CloseLogin(login) => project.close_login(*login)?,
         DatabaseOrder::BeginLoad { version, extensions, bytes } => {
-            project.begin_load(*version, extensions, *bytes)?
+            project.begin_load(*version, extensions, *bytes)?;
         }
         DatabaseOrder::FinishLoad(version) => project.finish_load(*version)?,
         DatabaseOrder::MakeLive { version, token } => project.make_live(*version, *token)?,
