@@ -107,9 +107,7 @@ class Bed:
         self.report(found.list_faults())
         if found.release != release:
             self.report([f"the shop runs the code {found.release}, and not {release}"])
-        # A migration that runs again may drop a column of the backup.
-        due = {name: [note for note in notes if note in found.in_code[0]] for name, notes in moment.audit.notes.items()}
-        if changed := [name for name, notes in due.items() if found.notes.get(name) != notes]:
+        if changed := [name for name, notes in moment.audit.notes.items() if found.notes.get(name) != notes]:
             self.report([f"{len(changed)} rows of the backup are missing or have changed, the first of them {min(changed)}"])
         if kept := uploader.list_acknowledged(moment.ended, restored[0]) & found.notes.keys():
             self.report([f"{len(kept)} rows are newer than the backup, the first of them {min(kept)}"])

@@ -78,6 +78,7 @@ def undo_migration(bed: Bed, meanwhile: Callable[[Future[str]], None]) -> None:
         meanwhile(rollback)
         say(rollback.result())
     bed.check_moment(moment, before.release, (began, time.time()))
+    shop.repository.revert_drop(note)
     keep_data(bed)
 
 

@@ -49,3 +49,10 @@ class Repository:
     def drop_column(self, note: str) -> None:
         self.notes.remove(note)
         self.commit_migration(f'RemoveField("Upload", "{note}")')
+
+    def revert_drop(self, note: str) -> None:
+        """Empties the last migration, as its author would, so that the next release does not drop the column again."""
+        path = f"shop/migrations/release_{self.number}.py"
+        self.files[path] = self.files[path].replace(f'migrations.RemoveField("Upload", "{note}")', "")
+        self.notes.append(note)
+        self.commit()
