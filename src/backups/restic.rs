@@ -159,10 +159,14 @@ impl<'a> Restic<'a> {
         Self { repository, ..self.clone() }
     }
 
+    pub(crate) fn for_caller<'b>(&self, caller: ResticCaller<'b>) -> Restic<'b> {
+        let Self { repository, program, variables, cache, us, niceness, .. } = self.clone();
+        Restic { repository, program, variables, cache, us, niceness, caller }
+    }
+
     /// For the upload of a dump. It gets the priority of a service, because the dump holds its locks until it has ended.
     pub(crate) fn for_dump<'b>(&self, caller: ResticCaller<'b>) -> Restic<'b> {
-        let Self { repository, program, variables, cache, us, .. } = self.clone();
-        Restic { repository, program, variables, cache, us, niceness: 0, caller }
+        Restic { niceness: 0, ..self.for_caller(caller) }
     }
 
     /// For another repository, and sorts the backups as the cluster with this State would.

@@ -139,6 +139,7 @@ impl<'a> ChosenDump<'a> {
             return Ok(version);
         }
         self.check(node, slot)?;
+        let primary = server.find_primary();
         let access = server.find_access()?;
         // Each attempt gets a new version, because a late order of an earlier attempt would empty a reused one.
         let taken = facts.live.iter().chain(&facts.beside).map(|stored| stored.version).collect();
@@ -157,8 +158,10 @@ impl<'a> ChosenDump<'a> {
             find_stored(&facts, version).context("the server has not made a database for the backup")?;
         let target = LoadTarget { access: &access, database: &stored.database, major: facts.major };
         (self.restic.caller.report_delay)(None);
-        let primary = server.find_primary();
-        if let Err(error) = load_dump(node, self.restic, self.dump, &target) {
+        // A host that loses its power closes no connection, and TCP would give up only after a quarter of an hour.
+        let is_wanted = || server.find_primary() == primary && (self.restic.caller.is_wanted)();
+        let restic = self.restic.for_caller(ResticCaller { is_wanted: &is_wanted, ..self.restic.caller });
+        if let Err(error) = load_dump(node, &restic, self.dump, &target) {
             let has_failed_over =
                 server.order(DatabaseOrder::Inspect).is_err() || server.find_primary() != primary;
             if has_failed_over {
