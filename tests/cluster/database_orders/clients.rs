@@ -58,4 +58,10 @@ fn postgres_opens_as_the_project_and_loads_all_of_a_foreign_dump_or_nothing() {
         let found = ask("select count(*), min(note), convert_from(lo_get(7), 'UTF8') from v");
         assert_eq!(found.unwrap(), format!("{rows}|GRANT é;|large"));
     }
+
+    let hidden = "create schema hidden; create extension if not exists ltree with schema hidden;";
+    let said = server.run(&["exec", "shop", "--load", "-", "--replace"], hidden).stderr;
+    let said = String::from_utf8(said).unwrap();
+    ask(said.split_once("run: ").unwrap_or_else(|| panic!("{said}")).1).unwrap();
+    assert_eq!(ask("select nlevel('a.b')").unwrap(), "2");
 }

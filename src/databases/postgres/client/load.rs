@@ -14,6 +14,11 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Limits that a project has set for its own queries do not apply.
 const SETTINGS: &str =
     "-c statement_timeout=0 -c idle_in_transaction_session_timeout=0 -c client_min_messages=error";
+/// A dump lacks the settings of its database. Without its schema in the path, `citext` silently compares like `text`.
+const ADVISE_SEARCH_PATH: &str = "format('ALTER DATABASE %I SET search_path = %s, %s', current_database(), \
+    current_setting('search_path'), string_agg(distinct quote_ident(nspname), ', ')) \
+    from pg_extension join pg_namespace n on n.oid = extnamespace \
+    where extrelocatable and nspname <> all(current_schemas(true)) having count(*) > 0";
 const COUNT_TABLES: &str =
     "(select count(*) from pg_catalog.pg_class c where oid >= 16384 and relkind in ('r', 'p')
     and relpersistence <> 't' and not exists (
@@ -114,6 +119,13 @@ pub fn load_dump(programs: &Programs, replaces: bool) -> anyhow::Result<()> {
     if !analyze.env("PGOPTIONS", SETTINGS).args(["-Xqwc", "analyze"]).stdin(Stdio::null()).status()?.success()
     {
         log(format_args!("queries may be slow until you run ANALYZE"));
+    }
+    let advice = ask_server(programs, ADVISE_SEARCH_PATH)?;
+    if !advice.is_empty() {
+        log(format_args!(
+            "the dump has put extensions into a schema outside the search path, where queries miss their functions and \
+             operators; if the original database had that schema in its path, run: {advice}"
+        ));
     }
     let count = ask_server(programs, COUNT_TABLES)?;
     let noun = if count == "1" { "table" } else { "tables" };
