@@ -102,8 +102,10 @@ impl State {
             ));
         }
         let added = Vec::from_iter(extensions.difference(&record.extensions).map(String::as_str)).join(", ");
+        let noun =
+            if extensions.difference(&record.extensions).count() == 1 { "extension" } else { "extensions" };
         let with_extensions =
-            if added.is_empty() { String::new() } else { format!(", with the extensions {added}") };
+            if added.is_empty() { String::new() } else { format!(", with the {noun} {added}") };
         forecast.news.push(match record.origin {
             DatabaseOrigin::New => {
                 format!("the database {name} will be created in {server}{with_extensions}")
@@ -111,7 +113,7 @@ impl State {
             DatabaseOrigin::Adopted => format!("{project} will adopt {database}{with_extensions}"),
             DatabaseOrigin::Kept if returns => format!("{project} will get {database} back, with its data"),
             DatabaseOrigin::Kept if added.is_empty() => return,
-            DatabaseOrigin::Kept => format!("{database} will get the extensions {added}"),
+            DatabaseOrigin::Kept => format!("{database} will get the {noun} {added}"),
         });
         let order = DatabaseOrder::Check { origin: record.choose_origin(), extensions: extensions.clone() };
         let request = DatabaseRequest { project: project.clone(), name: name.clone(), order };

@@ -86,8 +86,8 @@ impl<'a> ReportedFolders<'a> {
 
     /// The size and age of the slot's newest data, to follow a noun.
     pub fn describe_newest(self, state: &State, slot: &SlotId) -> String {
-        // Nobody measures folders of the host, and the volumes alone would understate what is at stake.
-        if !state.list_backed_up_folders(slot).is_empty() {
+        // Without the folders of the host and the database, the volumes would understate what is at stake.
+        if !state.list_backed_up_folders(slot).is_empty() || state.find_stack_database(slot).is_some() {
             return String::new();
         }
         self.describe(state.data_home(slot).and_then(|home| self.find_home(slot, home)))

@@ -55,8 +55,9 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
     let usable = usable.filter(|copy| !data.lacks_database_for(copy));
     ways.extend(usable.filter(|copy| may_return_alone && !data.would_wait_in_vain(copy)).map(|copy| {
         let loss = if data.is_reverted() { ", and loses what was written after that" } else { "" };
+        let database = if data.returns_database_with(copy) { ", and on the replaced database" } else { "" };
         way(
-            format!("it starts on {}{loss}", copy.describe(now)),
+            format!("it starts on {}{database}{loss}", copy.describe(now)),
             Act::UseCopy(slot.clone(), copy.node.clone(), copy.generation.parse().ok()),
         )
     }));

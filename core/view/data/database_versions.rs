@@ -17,6 +17,12 @@ impl DataView {
                 .is_some_and(|it| !it.awaits_exchange && !it.replaced.is_empty())
     }
 
+    /// True if the choice of this copy also brings a replaced database back.
+    pub(crate) fn returns_database_with(&self, copy: &DataCopyView) -> bool {
+        let mut replaced = self.database_versions.iter().flat_map(|versions| &versions.replaced);
+        replaced.any(|database| database.copy == Some(copy.name()))
+    }
+
     /// True if the database that belongs to this copy is gone.
     pub fn lacks_database_for(&self, copy: &DataCopyView) -> bool {
         self.database_versions

@@ -43,7 +43,7 @@ impl DatabaseVersionsView {
             let size = replaced.bytes.map(|bytes| format!(" ({})", format_bytes(bytes))).unwrap_or_default();
             let files = replaced.copy.as_ref().map(|copy| format!(", which returns with the copy {copy}"));
             format!(
-                "{server} keeps the replaced database {}{size}{}",
+                "{server} keeps a replaced database{size} under the name {}{}",
                 replaced.version,
                 files.unwrap_or_default()
             )

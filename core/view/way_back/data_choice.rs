@@ -11,7 +11,7 @@ use quorate_state::command::{Command, DataChange};
 use quorate_state::{FoundBackup, State, StepMismatch, StepSource, slot_range};
 
 use super::data_rollback::judge_release_of_data;
-use super::databases::plan_databases_of;
+use super::databases::{DatabaseFate, plan_databases_of};
 use super::{DataDoubt, LeftBehindData, PlannedData, PlannedRun, PlannedSource, WayBackKind, WayBackPlan};
 use crate::model::data::{DataCopyKind, DataCopyView, DataView};
 
@@ -79,7 +79,12 @@ pub fn plan_data_choice(
     let volumes = after.find_restore_scope(slot).map(|scope| scope.volumes.clone()).unwrap_or_default();
     let is_replaced = before.replaces_database(slot, &source, &volumes)
         && found.is_none_or(|backup| backup.database_bytes.is_some());
-    let mut databases = plan_databases_of(before, slot, is_replaced);
+    let fate = match (is_replaced, replacement.only.is_empty()) {
+        (false, _) => DatabaseFate::Stays,
+        (true, true) => DatabaseFate::WithProject,
+        (true, false) => DatabaseFate::WithoutFiles,
+    };
+    let mut databases = plan_databases_of(before, slot, fate);
     databases.retain(|_| !after.follows_other_members(slot, &source));
     Some(WayBackPlan { step_mismatches, databases, release_of_data, ..build_plan(before, replacement) })
 }

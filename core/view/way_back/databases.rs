@@ -26,6 +26,8 @@ pub enum DatabaseFate {
     Stays,
     /// It is replaced from the same backup or copy as the project's files.
     WithProject,
+    /// It is replaced, while some or all of the project's files keep their newest data.
+    WithoutFiles,
     /// It has whatever the plan says of its server, and the project's files do not follow.
     WithServer,
 }
@@ -61,16 +63,16 @@ pub(super) fn list_used_databases(state: &State, project: &GroupName) -> Vec<Pla
     databases
 }
 
-/// For a start of this slot on other data. `is_replaced` says whether a stack's own database comes with those.
-pub(super) fn plan_databases_of(state: &State, slot: &SlotId, is_replaced: bool) -> Vec<PlannedDatabase> {
+/// For a start of this slot on other data. `fate` is that of a stack's own database.
+pub(super) fn plan_databases_of(state: &State, slot: &SlotId, fate: DatabaseFate) -> Vec<PlannedDatabase> {
     let Some(project) = state.find_slot_project(slot) else {
         let mut databases = list_deployed_databases(state, DatabaseFate::WithServer);
         databases.retain(|it| it.server == slot.service);
         return databases;
     };
     let mut databases = list_used_databases(state, project);
-    for own in databases.iter_mut().filter(|it| is_replaced && it.project == *project) {
-        own.fate = DatabaseFate::WithProject;
+    for own in databases.iter_mut().filter(|it| it.project == *project) {
+        own.fate = fate;
     }
     databases
 }
@@ -81,6 +83,9 @@ impl PlannedDatabase {
         let outcome = match fate {
             DatabaseFate::Stays => "stays as it is".to_owned(),
             DatabaseFate::WithProject => "goes back to the same moment as the project's files".to_owned(),
+            DatabaseFate::WithoutFiles => {
+                "goes back, and may no longer fit the files that stay as they are".to_owned()
+            }
             DatabaseFate::WithServer => {
                 format!("follows the data of {server}, while the project's files do not")
             }

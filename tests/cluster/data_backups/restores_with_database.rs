@@ -106,7 +106,9 @@ fn a_project_is_restored_with_its_database_and_can_return_while_its_neighbour_ke
     assert_eq!(read_notes(&cluster, "shop"), ["later", "later"]);
     let undone = await_replaced(&cluster, 1);
 
-    cluster.expect_text("state shop --restore latest --database --confirm shop --wait", "only the database");
+    let plan = cluster
+        .expect_text("state shop --restore latest --database --confirm shop --wait", "only the database");
+    assert!(plan.contains("may no longer fit the files"), "{plan}");
     assert_eq!(read_notes(&cluster, "shop"), ["later", "saved"]);
     let with_later_rows = await_replaced(&cluster, 2)["copy"].as_str().unwrap().to_owned();
     let version = undone["version"].as_str().unwrap();
