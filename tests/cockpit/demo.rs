@@ -49,8 +49,7 @@ fn timed_the_demo_draws_three_healthy_nodes_and_is_left_only_when_confirmed() {
     screen.press("\x1b");
     screen.until("nothing was done", SOON, |text| !text.contains("yes, do it"));
     screen.press("q");
-    screen.until("it asks again", SOON, |text| text.contains("yes, do it"));
-    screen.press("y");
+    screen.confirm();
     assert_eq!(screen.ended(SOON), 0, "{}", screen.text());
     assert!(!screen.taken(), "the terminal is given back");
     let deadline = Instant::now() + Duration::from_secs(5);

@@ -68,8 +68,7 @@ fn the_own_node_outlives_the_cockpit_and_is_stopped_from_it() {
     screen.until("the same node is shown again", UP, alive);
     assert_eq!(background.pid(), pid, "no second node was started");
     screen.press("Q");
-    screen.until("it asks", UP, |text| text.contains("yes, do it"));
-    screen.press("y");
+    screen.confirm();
     assert_eq!(screen.ended(UP), 0, "{}", screen.text());
     screen.until("it says that the node is stopped", UP, |text| text.contains("is stopped"));
     let gone = std::fs::read_to_string(format!("/proc/{pid}/stat"));

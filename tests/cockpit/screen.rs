@@ -111,7 +111,11 @@ impl Screen {
         self.until("the dialog has its plan", Duration::from_secs(60), |drawn| {
             drawn.contains("yes, do it") && !drawn.contains("asking the planner")
         });
-        self.press("y");
+        // The arrow shows that the keys before it, which came faster than a person's, were not a word.
+        self.press("\x1b[Ay");
+        self.until("the answer has taken effect", Duration::from_secs(60), |drawn| {
+            !drawn.contains("yes, do it") && !drawn.contains("confirmed   esc")
+        });
     }
 
     /// Gives `look` the whole terminal state, including colours and modes.

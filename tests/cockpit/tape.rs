@@ -53,6 +53,7 @@ fn wording_the_tape_of_the_readme_plays_against_the_real_program() {
     let mut screen = Screen::shell(home.path());
     for step in steps {
         match step {
+            Step::Keys(keys) if keys == "y" => screen.confirm(),
             Step::Keys(keys) => screen.press(&keys),
             Step::Wait(within, text) => screen.until(&text, within, |drawn| drawn.contains(&text)),
         }

@@ -34,6 +34,7 @@ use crate::settings::CockpitSettings;
 use crate::side_fates::{FateCounts, count_fates};
 use crate::split::{Side, is_split, list_sides};
 use crate::table_model::{TableId, TableModel, TableScope};
+use crate::typing::Typing;
 
 /// A message for the operator, on the message line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +63,7 @@ pub struct App {
     pub(crate) tables: BTreeMap<TableId, TableModel>,
     pub(crate) popups: Vec<Popup>,
     pub(crate) pending_keys: Vec<Chord>,
+    pub(crate) typing: Typing,
     pub(crate) keymap: Keymap,
     pub(crate) theme: Theme,
     pub(crate) clock: LocalClock,
@@ -172,6 +174,7 @@ impl App {
             tables: BTreeMap::new(),
             popups: Vec::new(),
             pending_keys: Vec::new(),
+            typing: Typing::default(),
             keymap,
             theme,
             clock: settings.preferences.clock.clone(),

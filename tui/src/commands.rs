@@ -46,7 +46,7 @@ pub(crate) const SUBJECTS: u16 = NODE | SERVICE | INSTANCE | OPERATION | JOB;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Confirmation {
     ReadOnly,
-    /// The command is harmless and easy to undo, so it runs without a dialog.
+    /// The command only repairs a node of the demo, so it runs without a dialog.
     Immediate,
     PressY,
     /// The operator types the name, then presses ctrl-x before the timeout.

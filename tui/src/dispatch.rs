@@ -301,8 +301,8 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
             services::ask_about_services(app, cmd, by);
         }
         UiCommand::Drain => nodes::ask_drain(app, by),
-        UiCommand::Cordon => return nodes::set_cordon(app, true, by),
-        UiCommand::Uncordon => return nodes::set_cordon(app, false, by),
+        UiCommand::Cordon => nodes::ask_cordon(app, true, by),
+        UiCommand::Uncordon => nodes::ask_cordon(app, false, by),
         UiCommand::TestFence => return nodes::test_fence(app),
         UiCommand::Fence | UiCommand::Attest => return nodes::ask_about_target(app, cmd, by),
         UiCommand::Silence => ask_silence(app, by),

@@ -69,6 +69,7 @@ mod trends;
 mod typed_command;
 mod typed_paths;
 mod typed_places;
+mod typing;
 mod update;
 mod view_lookups;
 mod widgets;

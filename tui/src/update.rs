@@ -18,6 +18,7 @@ use crate::keymap::KeyMatch;
 use crate::location::ScreenId;
 use crate::msg::{CockpitRequest, Msg};
 use crate::popup_state::{Output, Popup};
+use crate::typing::{HeldAction, HeldKey, KeyKind, KeyReceiver};
 use crate::{commands, mouse, popups};
 
 /// Processes a message, and returns the requests that the caller must carry out.
@@ -27,8 +28,15 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
     }
     match msg {
         Msg::Key(key) if key.kind == KeyEventKind::Release => {}
-        Msg::Key(key) => return on_key(app, key),
-        Msg::Click(column, row) => return mouse::on_click(app, column, row),
+        Msg::Key(key) => return receive_key(app, key),
+        Msg::Click(column, row) => {
+            app.typing.note_click();
+            return match app.typing.held.take() {
+                Some(held) => carry_out(app, held),
+                None => mouse::on_click(app, column, row),
+            };
+        }
+        Msg::Paste(_) if app.typing.held.take().is_some() => drop_held_key(app),
         Msg::Wheel { is_up } => return mouse::on_wheel(app, is_up),
         Msg::Paste(text) => popups::paste_text(app, &text),
         Msg::Resize(columns, rows) => {
@@ -81,9 +89,53 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
         Msg::Incidents(outcome) => app.receive_incidents(outcome),
         Msg::TerminalReturned(outcome) => popups::editor::receive_edited(app, outcome),
         Msg::OtherCluster(name) => app.forget_cluster(&name),
-        Msg::Tick => return ask_planner_if_due(app),
+        Msg::Tick => {
+            let now = app.now_ms;
+            return match app.typing.held.take_if(|held| held.due_ms <= now) {
+                Some(held) => carry_out(app, held),
+                None => ask_planner_if_due(app),
+            };
+        }
     }
     Vec::new()
+}
+
+/// Decides about a key that is held back, and then handles the new one.
+fn receive_key(app: &mut App, key: KeyEvent) -> Vec<CockpitRequest> {
+    let mut requests = Vec::new();
+    let held = app.typing.held.take();
+    let is_cancelled = held.as_ref().is_some_and(|held| held.is_cancelled_by(key));
+    let is_used = is_cancelled || (held.is_some() && KeyKind::of(key) == KeyKind::LineEnd);
+    match held {
+        Some(_) if is_cancelled => drop_held_key(app),
+        Some(held) => requests = carry_out(app, held),
+        None => {}
+    }
+    let receiver = match app.popups.last() {
+        Some(Popup::Dialog(dialog)) if !dialog.needs_typing() => KeyReceiver::Question,
+        Some(Popup::Dialog(_) | Popup::Palette(_) | Popup::Prompt(_) | Popup::Editor(_)) => {
+            KeyReceiver::TextField
+        }
+        _ => KeyReceiver::Commands,
+    };
+    app.typing.note_key(key, receiver, app.now_ms);
+    if !is_used {
+        requests.extend(on_key(app, key));
+    }
+    requests
+}
+
+fn carry_out(app: &mut App, held: HeldKey) -> Vec<CockpitRequest> {
+    match held.action {
+        HeldAction::Confirmation => popups::dialog::accept_answer(app),
+        HeldAction::OwnCommand(command) => run_own_command(app, &command),
+    }
+}
+
+fn drop_held_key(app: &mut App) {
+    drop(popups::dialog::take_answered(app));
+    app.typing.note_text();
+    app.show_notice(Severity::Warning, "nothing was done, because another key followed at once");
 }
 
 fn finish_request(app: &mut App, id: u64, outcome: Result<String, String>) {
@@ -164,8 +216,16 @@ fn ask_planner_if_due(app: &mut App) -> Vec<CockpitRequest> {
 }
 
 impl App {
+    /// Returns the milliseconds for which a key that would change something is still held back.
+    pub fn held_key_left_ms(&self) -> Option<u64> {
+        self.typing.held.as_ref().map(|held| held.due_ms.saturating_sub(self.now_ms))
+    }
+
     /// Returns the milliseconds until the next [`Msg::Tick`] is needed, or `None` if time alone changes nothing.
     pub fn next_tick_in_ms(&self) -> Option<u64> {
+        if let Some(ms) = self.held_key_left_ms() {
+            return Some(ms);
+        }
         if let Some(Popup::Editor(editor)) = self.popups.last()
             && editor.needs_plan()
         {
@@ -199,7 +259,13 @@ pub(crate) fn on_key(app: &mut App, key: KeyEvent) -> Vec<CockpitRequest> {
     if let Some(command) =
         app.settings.preferences.commands.iter().find(|it| is_free && chord.is_key(&it.key)).cloned()
     {
-        return run_own_command(app, &command);
+        let refusal = format!("{} was not run: that looked like typing; press {chord} again", command.name);
+        if KeyKind::of(key) == KeyKind::Steering {
+            return run_own_command(app, &command);
+        } else if !app.typing.hold(HeldAction::OwnCommand(command)) {
+            app.show_notice(Severity::Warning, refusal);
+        }
+        return Vec::new();
     }
     app.pending_keys.push(chord);
     // The keys of node commands work everywhere but in a log. If no node is selected, they ask for one.

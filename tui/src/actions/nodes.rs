@@ -66,9 +66,7 @@ pub(crate) fn ask_drain(app: &mut App, by: Chord) {
     );
 }
 
-/// Cordons or uncordons the selected nodes. This is easy to undo, so the command's key acts on a single node without
-/// confirmation. Enter and a click always ask first.
-pub(crate) fn set_cordon(app: &mut App, on: bool, by: Chord) -> Vec<CockpitRequest> {
+pub(crate) fn ask_cordon(app: &mut App, on: bool, by: Chord) {
     let nodes = selected_nodes(app);
     let one = |node: &NodeId| {
         if on {
@@ -85,24 +83,23 @@ pub(crate) fn set_cordon(app: &mut App, on: bool, by: Chord) -> Vec<CockpitReque
     let title = if on { "CORDON" } else { "UNCORDON" };
     let moves =
         drains.then(|| ("moves in progress are cancelled; what has moved stays".to_owned(), TextRole::Base));
-    let mut dialog =
-        Dialog::new(title, Confirmation::PressY, by, actions).with_section("", moves.into_iter().collect());
+    let is_open = |node: &NodeView| node.schedulable && !nodes.contains(&node.name);
+    let closes_all =
+        on && app.view.as_ref().is_some_and(|view| !view.nodes.values().any(|node| is_open(node)));
+    let stall = closes_all.then(|| {
+        (
+            "no node takes new instances then, so a deploy starts nothing until you uncordon".to_owned(),
+            TextRole::Warning,
+        )
+    });
+    let mut dialog = Dialog::new(title, Confirmation::PressY, by, actions)
+        .with_section("", moves.into_iter().chain(stall).collect());
     if let (false, [node]) = (on, &nodes[..]) {
         dialog.choice = Some(ChoiceAction::Uncordon { node: node.clone() });
     }
-    // In tables sorted by time, the top row can change at any moment, so always ask there.
-    let is_plain = app.focused_table().is_none_or(|table| !table.id.is_newest_first());
-    if nodes.len() > 1 || drains || by == Chord::ENTER || !is_plain {
-        let about: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-        ask_confirmation(
-            app,
-            dialog,
-            &about,
-            if on { "{undo} uncordons" } else { "{cordon} cordons again, {drain} drains again" },
-        );
-        return Vec::new();
-    }
-    run_confirmed(app, dialog)
+    let about: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    let undo = if on { "{undo} uncordons" } else { "{cordon} cordons again, {drain} drains again" };
+    ask_confirmation(app, dialog, &about, undo);
 }
 
 fn is_draining(app: &App, node: &NodeId) -> bool {

@@ -102,6 +102,10 @@ pub(crate) struct Dialog {
     /// The id of the preview request. Its answer is stored in `plan`.
     pub plan_id: Option<u64>,
     pub plan: Option<Result<PlanPreview, String>>,
+    /// True while `y` is held back, in case it turns out to be a part of a word.
+    pub is_answer_held: bool,
+    /// True if a `y` did not count, because the keys before it looked like text.
+    pub follows_text: bool,
     /// True if the dialog was confirmed before its plan arrived.
     pub is_confirmed_early: bool,
     /// True if that confirmation did not count, because the plan has something to be read first.
@@ -143,6 +147,8 @@ impl Dialog {
             plan_id: None,
             plan: None,
             board_move: None,
+            is_answer_held: false,
+            follows_text: false,
             is_confirmed_early: false,
             needs_second_confirmation: false,
             shows_details: false,
@@ -220,13 +226,6 @@ impl Dialog {
         let reason = self.confirmation != Confirmation::TypeNameAndReason
             || self.reason.text().trim().chars().count() >= 3;
         self.typed_name.text() == self.name_to_type && reason && self.refusal.is_none()
-    }
-
-    pub fn paste(&mut self, text: &str) {
-        // Only the reason may be pasted. Pasting the name would defeat the purpose of typing it.
-        if self.editing_reason {
-            self.reason.paste(text);
-        }
     }
 
     pub fn update_armed(&mut self, now_ms: u64) {

@@ -2,6 +2,7 @@
 //!
 //! A wrong attestation can make an exclusive service run twice, and a wrong choice of data abandons writes, so no stray
 //! input may confirm a dialog. Cancel is the default, and neither enter nor the key that opened the dialog confirms it.
+//! A `y` within a word does not count (see `typing`), and any other letter closes a dialog that `y` would confirm.
 //! The dangerous actions require a name that is typed, not pasted, followed by ctrl-x within `CONFIRM_WINDOW_MS`.
 
 use crossterm::event::KeyEvent;
@@ -28,6 +29,7 @@ use crate::popup_state::dialog::{BoardMove, ConfirmedAction, Dialog};
 use crate::popup_state::picker::find_broken_constraint;
 use crate::popups::dialog_layout::{DialogLayout, lay_out_dialog, name_field_width, name_label};
 use crate::popups::fence;
+use crate::typing::{HeldAction, KeyKind};
 
 /// The space between two keys, or two fields, in the foot of a dialog.
 const GAP: &str = "   ";
@@ -63,7 +65,9 @@ pub(crate) fn on_key(app: &mut App, mut dialog: Box<Dialog>, key: KeyEvent) -> V
     let confirms = if dialog.needs_typing() { chord.is_key("ctrl-x") } else { chord.is_key("y") };
     if confirms && chord == dialog.opened_by {
         app.show_notice(Severity::Notice, "the key that opened a question never confirms it");
-    } else if confirms && (!dialog.needs_typing() || dialog.armed_left_ms(app.now_ms).is_some()) {
+    } else if confirms && !dialog.needs_typing() {
+        return hold_answer(app, dialog);
+    } else if confirms && dialog.armed_left_ms(app.now_ms).is_some() {
         if !dialog.awaits_plan() {
             return run_confirmed(app, *dialog);
         }
@@ -99,15 +103,49 @@ pub(crate) fn on_key(app: &mut App, mut dialog: Box<Dialog>, key: KeyEvent) -> V
         }
         type_into(&mut dialog, key, chord);
         dialog.update_armed(app.now_ms);
+    } else if let (KeyKind::Character(character), false) = (KeyKind::of(key), dialog.is_confirmed_early) {
+        app.show_notice(
+            Severity::Notice,
+            format!("nothing was done: only y confirms, and {character:?} was pressed"),
+        );
+        return Vec::new();
     }
     app.popups.push(Popup::Dialog(dialog));
     Vec::new()
 }
 
+fn hold_answer(app: &mut App, mut dialog: Box<Dialog>) -> Vec<CockpitRequest> {
+    dialog.is_answer_held = app.typing.hold(HeldAction::Confirmation);
+    dialog.follows_text = !dialog.is_answer_held;
+    // A plan that arrives while the answer is held has not been read either.
+    let needs_plan = dialog.is_answer_held && dialog.awaits_plan();
+    dialog.is_confirmed_early = needs_plan;
+    app.popups.push(Popup::Dialog(dialog));
+    needs_plan.then(|| app.ask_for_plan()).flatten().into_iter().collect()
+}
+
+/// Removes the dialog whose answer is held back.
+pub(crate) fn take_answered(app: &mut App) -> Option<Box<Dialog>> {
+    match app.popups.pop_if(|popup| matches!(popup, Popup::Dialog(it) if it.is_answer_held)) {
+        Some(Popup::Dialog(dialog)) => Some(dialog),
+        _ => None,
+    }
+}
+
+/// Carries out the dialog whose answer was held back, or lets it wait for its plan.
+pub(crate) fn accept_answer(app: &mut App) -> Vec<CockpitRequest> {
+    let Some(mut dialog) = take_answered(app) else { return Vec::new() };
+    if !dialog.is_confirmed_early {
+        return run_confirmed(app, *dialog);
+    }
+    dialog.is_answer_held = false;
+    app.popups.push(Popup::Dialog(dialog));
+    finish_early_confirmation(app)
+}
+
 /// Carries out a dialog that was confirmed before its plan arrived, unless the plan has something to be read first.
 pub(crate) fn finish_early_confirmation(app: &mut App) -> Vec<CockpitRequest> {
-    let is_due =
-        |popup: &mut Popup| matches!(popup, Popup::Dialog(it) if it.is_confirmed_early && it.plan.is_some());
+    let is_due = |popup: &mut Popup| matches!(popup, Popup::Dialog(it) if it.is_confirmed_early && !it.is_answer_held && it.plan.is_some());
     let Some(Popup::Dialog(mut dialog)) = app.popups.pop_if(is_due) else { return Vec::new() };
     if matches!(&dialog.plan, Some(Ok(plan)) if plan.lines.iter().all(|line| line.level < Severity::Warning))
     {
@@ -176,6 +214,10 @@ fn list_keys(app: &App, dialog: &Dialog) -> Vec<(String, TextRole)> {
     }
     let awaits_preview = dialog.fence.as_ref().is_some_and(|question| question.answer.is_none());
     match dialog.armed_left_ms(app.now_ms) {
+        _ if dialog.is_answer_held => add("", "confirmed", TextRole::Notice),
+        _ if dialog.follows_text => {
+            add("", "NOT DONE: that looked like typing; press y again", TextRole::Alert)
+        }
         _ if dialog.is_confirmed_early => add("", "confirmed; waiting for the plan", TextRole::Notice),
         _ if !dialog.needs_typing() && dialog.needs_second_confirmation => {
             add("", "NOT DONE: read the plan, then press y again", TextRole::Alert);
@@ -199,7 +241,7 @@ fn list_keys(app: &App, dialog: &Dialog) -> Vec<(String, TextRole)> {
     if dialog.has_details() {
         add("ctrl-e", if dialog.shows_details { " less" } else { " evidence and steps" }, TextRole::Base);
     }
-    let is_crowded = dialog.has_details() || dialog.needs_second_confirmation;
+    let is_crowded = dialog.has_details() || dialog.needs_second_confirmation || dialog.follows_text;
     add("esc", if is_crowded { " cancels" } else { " cancels (default)" }, TextRole::Base);
     parts
 }

@@ -19,6 +19,7 @@ use crossterm::event::{KeyCode, KeyEvent};
 use quorate_paint::chord::Chord;
 use quorate_paint::surface::split_top;
 use quorate_paint::theme::TextRole;
+use quorate_view::Severity;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
 
@@ -73,7 +74,9 @@ pub(crate) fn paste_text(app: &mut App, text: &str) {
     match app.popups.last_mut() {
         Some(Popup::Palette(palette)) => palette.input.paste(text),
         Some(Popup::Prompt(prompt)) => prompt::paste(prompt, text),
-        Some(Popup::Dialog(dialog)) => dialog.paste(text),
+        Some(Popup::Dialog(dialog)) if dialog.editing_reason => dialog.reason.paste(text),
+        // Pasting a name would defeat the purpose of typing it.
+        Some(Popup::Dialog(_)) => app.show_notice(Severity::Notice, "pasted text never confirms"),
         Some(Popup::Editor(editor)) => editor.paste(text, app.now_ms, &defaults),
         Some(Popup::Actions(_) | Popup::Why(_) | Popup::Help(_) | Popup::Picker(_) | Popup::Output(_))
         | None => {}

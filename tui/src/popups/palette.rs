@@ -113,6 +113,11 @@ fn run_offer(app: &mut App, offer: Offer) -> Vec<CockpitRequest> {
         OfferedAction::Scale(service, replicas) => ask_scale(app, &[service], replicas, Chord::ENTER),
         OfferedAction::Move(slot, from, to) => ask_migrate(app, slot, from, Some(to), Chord::ENTER),
         OfferedAction::RunLine(line) => return run_line(app, &line),
+        OfferedAction::RunOwn(command) if app.typing.has_stray_letters() => {
+            let text =
+                format!("{} was not run: that looked like typing; press esc, and ask again", command.name);
+            app.show_notice(Severity::Warning, text);
+        }
         OfferedAction::RunOwn(command) => return run_own_command(app, &command),
         OfferedAction::GoToTime(at) => return app.go_to_time(at),
         OfferedAction::Attach(node) => return look_from(app, CockpitRequest::Attach(node)),

@@ -129,6 +129,10 @@ impl Keys {
             "backspace" => KeyCode::Backspace,
             other => KeyCode::Char(other.chars().next().expect("a key")),
         };
+        // An operator reads a question before answering it.
+        if name == "y" {
+            self.wait(600);
+        }
         let asked = self.outs.len();
         self.take(Msg::Key(KeyEvent::new(code, modifiers)));
         // A confirmation waits for its plan, so an empty plan is supplied here. Tests that care about plans request
@@ -142,6 +146,9 @@ impl Keys {
             self.outs.pop();
             let plan = PlanPreview { revision: Revision(0), lines: Vec::new(), digest: String::new() };
             self.take(Msg::PlanPreview { id, outcome: Ok(plan) });
+        }
+        if let Some(ms) = self.app.held_key_left_ms() {
+            self.wait(ms);
         }
         self
     }

@@ -13,7 +13,7 @@ use crate::keys::Keys;
 use crate::names::assert_has_row;
 
 /// Returns a view in which orders-db has two backups, and billing has data without any.
-fn with_backups() -> ClusterView {
+pub fn with_backups() -> ClusterView {
     let mut view = healthy();
     let data =
         DataView { displaced: Vec::new(), ..DataView::clone(&crate::data::displaced().data["orders-db/0"]) };

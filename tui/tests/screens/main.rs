@@ -28,6 +28,7 @@ mod releases;
 mod split;
 mod stacks;
 mod steering;
+mod stray_text;
 mod versions;
 
 use keys::Keys;
