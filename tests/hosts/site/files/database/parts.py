@@ -79,12 +79,12 @@ def undo_migration(bed: Bed, meanwhile: Callable[[Future[str]], None]) -> None:
         say(rollback.result())
     bed.check_moment(moment, before.release, (began, time.time()))
     shop.repository.revert_drop(note)
-    keep_data(bed)
 
 
 def undo(bed: Bed) -> None:
     since = time.time()
     undo_migration(bed, lambda _: None)
+    keep_data(bed)
     bed.check_undisturbed(bed.blog, since)
 
 
@@ -159,4 +159,5 @@ def death(bed: Bed, role: str) -> None:
     undo_migration(bed, cut_power)
     bed.check_undisturbed(bed.blog, since, may_fail=role == "primary")
     owner.end_faults()
+    keep_data(bed)
     scenes.await_three_servers(bed.reader)
