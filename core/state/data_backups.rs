@@ -183,7 +183,7 @@ impl State {
         }
         match self.data_home(slot) {
             None if pending.source == DataSource::Gathered => None,
-            None if self.returns_to_kept_database(slot) => None,
+            None if self.find_kept_database(&slot.service) == Some(crate::KeptDatabase::Alone) => None,
             None => Some(BackupNeed::FirstStart),
             // A move counts too, because the data get a generation with it and no longer look new afterwards.
             Some(home) if home.generation == UNMARKED => Some(BackupNeed::ExistingData),

@@ -32,11 +32,6 @@ impl State {
             && self.has_only_database(&slot.service)
     }
 
-    /// True if the stack is deployed again after its deletion, and its server has kept all that it had.
-    pub(crate) fn returns_to_kept_database(&self, slot: &SlotId) -> bool {
-        self.find_owned_database(&slot.service).is_some_and(|(_, record)| record.is_all_that_is_left)
-    }
-
     /// True if a node has found the first `VOLUME` of a stack that had only its database.
     pub fn is_first_image_volume(&self, owner: &ServiceName, found: &FoundVolumes) -> bool {
         self.has_only_database(owner) && found.keys().any(|name| MountPoint::of_image_volume(name).is_some())

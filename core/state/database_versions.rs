@@ -198,7 +198,7 @@ impl State {
             Some(BackupNeed::Chosen(_)) => {
                 self.find_restore_scope(slot).is_none_or(RestoreScope::includes_database)
             }
-            Some(BackupNeed::FirstStart) => true,
+            Some(BackupNeed::FirstStart) => self.find_kept_database(&slot.service).is_none(),
             Some(BackupNeed::ExistingData) | None => false,
         };
         if is_from_backup {

@@ -174,7 +174,8 @@ pub use records::patience::{PatienceChange, PatienceRecord, SlotPatience};
 pub use records::placement::{Hold, NodeSlots, SlotPorts};
 pub use records::plain_texts::{FormSecret, ReferringForm};
 pub use records::project_databases::{
-    DatabasePresence, DatabaseTenure, LoginRecord, PasswordRotation, ProjectDatabaseRecord, SealedPassword,
+    DatabasePresence, DatabaseTenure, KeptDatabase, LoginRecord, PasswordRotation, ProjectDatabaseRecord,
+    SealedPassword,
 };
 pub use records::recovery::RecoveryRecord;
 pub use records::release_backups::{DataRollback, DataRollbackStage, ReleaseBackup, ReleaseBackupStage};

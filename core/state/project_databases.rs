@@ -141,6 +141,12 @@ impl State {
         }
     }
 
+    /// Set if the stack is deployed again after its deletion, and gets its database back with its first start.
+    pub(crate) fn find_kept_database(&self, owner: &ServiceName) -> Option<crate::KeptDatabase> {
+        let (_, record) = self.find_owned_database(owner)?;
+        record.kept.filter(|_| record.tenure != DatabaseTenure::Purging)
+    }
+
     /// Keeps instances from starting until the server has said what its other data contain. `None` means all servers.
     pub(crate) fn doubt_project_databases(&mut self, server: Option<&ServiceName>) {
         for (project, record) in self.project_databases.clone().iter() {

@@ -103,9 +103,19 @@ impl EntryApplier<'_> {
     pub(super) fn confirm_database(&mut self, slot: &SlotId, generation: Token) {
         let version = self.state.choose_live_version(slot, generation, None);
         if let Some((project, _)) =
-            self.state.find_owned_database(&slot.service).filter(|(_, it)| it.is_all_that_is_left)
+            self.state.find_owned_database(&slot.service).filter(|(_, it)| it.kept.is_some())
         {
-            self.state.project_databases.update(&project, |record| record.is_all_that_is_left = false);
+            self.state.project_databases.update(&project, |record| record.kept = None);
+            let backup = self
+                .state
+                .find_restored_backup(slot, generation)
+                .filter(|it| it.bytes > 0 && version.is_none());
+            if let Some(id) = backup.map(|backup| backup.id) {
+                let text = format!(
+                    "{project} gets its files from the backup {id}, and keeps its database, which may be newer than those"
+                );
+                self.emit_data_note(slot, Severity::Warning, text);
+            }
         }
         let Some(version) = version else { return };
         let is_replaced = version != self.state.current_database_version(slot);

@@ -13,7 +13,9 @@ use quorate_model::units::WallMs;
 use super::{CommandResult, EntryApplier, refused};
 use crate::command::DatabaseAction;
 use crate::event::Severity;
-use crate::{Act, DatabaseTenure, ProjectDatabaseRecord, Rejection, Reply, ServiceRecord, advise};
+use crate::{
+    Act, DatabaseTenure, KeptDatabase, ProjectDatabaseRecord, Rejection, Reply, ServiceRecord, advise,
+};
 
 impl EntryApplier<'_> {
     /// Comes after these specs are stored. The caller undoes a refusal.
@@ -243,7 +245,11 @@ impl EntryApplier<'_> {
         let record = ProjectDatabaseRecord {
             tenure: DatabaseTenure::Deleted(self.at),
             fault: None,
-            is_all_that_is_left: record.is_all_that_is_left || self.state.has_only_database(name),
+            kept: record.kept.or(Some(if self.state.has_only_database(name) {
+                KeptDatabase::Alone
+            } else {
+                KeptDatabase::WithFiles
+            })),
             ..record.clone()
         };
         self.emit_database_note(

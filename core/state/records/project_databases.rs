@@ -32,9 +32,16 @@ pub struct ProjectDatabaseRecord {
     pub login: Option<LoginRecord>,
     /// `None` until the first rotation of the password.
     pub rotation: Option<PasswordRotation>,
-    /// True from the deletion of a project that had no files until its next start. The database then has all of the project's
-    /// data, and is newer than its backups.
-    pub is_all_that_is_left: bool,
+    /// Set from the deletion of the project until its next start. The database is then newer than the project's backups.
+    pub kept: Option<KeptDatabase>,
+}
+
+/// What a deleted project had besides its database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeptDatabase {
+    Alone,
+    /// The files may be gone or empty by the next start, and then come from a backup.
+    WithFiles,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,7 +107,7 @@ impl ProjectDatabaseRecord {
             fault: None,
             login: None,
             rotation: None,
-            is_all_that_is_left: false,
+            kept: None,
         }
     }
 

@@ -164,3 +164,32 @@ fn a_deleted_project_without_files_returns_to_its_database_and_not_to_its_backup
     cluster.expect_text("state store --restore latest --confirm store --wait", "will get the backup");
     assert_eq!(run_sql(&cluster, "shop", "table note"), "saved");
 }
+
+#[test]
+fn a_deleted_project_with_an_empty_volume_returns_to_its_database_and_not_to_its_backup() {
+    let storage = tempfile::tempdir().unwrap();
+    let image = make_image(storage.path(), "empty-volume");
+    let cluster = form_with_server();
+    write_project(&cluster, PROJECT, storage.path(), &image);
+    cluster.expect_text("deploy -f compose.yaml --wait", "shop");
+    let owner = name_owner_role(&"shop".parse().unwrap());
+    // A dump has an empty search path, in which the check would not find the function `trimmed`.
+    let schema = "create function trimmed(text) returns text language sql immutable as 'select trim($1)';
+        create function is_word(text) returns bool language plpgsql immutable as 'begin return trimmed($1) = $1; end';
+        create table note (word text check (is_word(word))); insert into note values ('saved')";
+    run_sql(&cluster, "shop", &format!("set role {owner}; {schema}"));
+    cluster.expect_text("backups shop --now", "made the backup");
+    run_sql(&cluster, "shop", "update note set word = 'later'");
+
+    cluster.expect_text("delete shop --wait", "is kept as long as");
+    let said = cluster.expect_text("deploy -f compose.yaml --wait", "back, with its data");
+    assert!(!said.contains("started from"), "{said}");
+    assert_eq!(run_sql(&cluster, "shop", "table note"), "later");
+
+    cluster.expect_text("state shop --restore latest --confirm shop --wait", "will get the backup");
+    assert_eq!(run_sql(&cluster, "shop", "table note"), "saved");
+    assert_eq!(
+        run_sql(&cluster, "shop", "select proconfig is null from pg_proc where proname = 'is_word'"),
+        "t"
+    );
+}
