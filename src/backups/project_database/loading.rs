@@ -39,6 +39,19 @@ const OMISSIONS: [&str; 6] = [
     "--no-subscriptions",
 ];
 
+/// `pg_restore` works with an empty search path. A check, an index or a materialized view would fail if its function names
+/// anything without a schema, so the project's functions get the database's path for the time of the load. A schema that
+/// does not exist marks them.
+const LEND_SEARCH_PATH: &str = "DO $$ DECLARE routine regprocedure; BEGIN \
+    PERFORM set_config('search_path', concat_ws(', ', nullif(current_setting('search_path'), ''), 'quorate_load'), true); \
+    FOR routine IN SELECT p.oid FROM pg_proc p WHERE p.oid >= 16384 AND prokind = 'f' AND pg_has_role(proowner, 'USAGE') \
+        AND NOT EXISTS (SELECT FROM unnest(proconfig) setting WHERE setting LIKE 'search_path=%') \
+        AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid) = (p.tableoid, p.oid) AND deptype IN ('e', 'i')) \
+    LOOP EXECUTE format('ALTER FUNCTION %s SET search_path FROM CURRENT', routine); END LOOP; END $$";
+const RETURN_SEARCH_PATH: &str = "DO $$ DECLARE routine regprocedure; BEGIN \
+    FOR routine IN SELECT oid FROM pg_proc, unnest(proconfig) setting WHERE setting LIKE 'search_path=%quorate_load' \
+    LOOP EXECUTE format('ALTER FUNCTION %s RESET search_path', routine); END LOOP; END $$";
+
 /// The database that gets a dump.
 pub(crate) struct LoadTarget<'a> {
     pub(crate) access: &'a DatabaseAccess,
@@ -76,19 +89,28 @@ pub(crate) fn load_dump(
     let entries = feed_dump(restic, dump, list).context("the dump of the database cannot be read")?;
 
     let login = ClientLogin { access: target.access, database: target.database };
-    let mut load = client.build_login_command("pg_restore", login, APPLICATION);
-    load.arg("--exit-on-error").args(OMISSIONS);
-    pass_list(&mut load, &select_entries(&entries))?;
-    feed_dump(restic, dump, load).context("the dump of the database cannot be loaded")?;
-
+    let selected = select_entries(&entries);
+    let load_sections = |sections: &[&str]| {
+        let mut load = client.build_login_command("pg_restore", login, APPLICATION);
+        load.arg("--exit-on-error").args(OMISSIONS).args(sections);
+        pass_list(&mut load, &selected)?;
+        feed_dump(restic, dump, load)
+    };
+    let run_sql = |sql: &str| {
+        let sql = format!("SET client_min_messages = error; {sql}; SELECT pg_catalog.to_json(true)");
+        SqlSession::open(&client, login, APPLICATION)?
+            .ask::<bool>(&sql, Duration::MAX, &|| require_wanted(restic))
+    };
+    let has_functions = String::from_utf8_lossy(&entries).contains(" FUNCTION ");
+    if has_functions {
+        load_sections(&["--section=pre-data"])?;
+        run_sql(LEND_SEARCH_PATH)?;
+        load_sections(&["--section=data", "--section=post-data"])?;
+    } else {
+        load_sections(&[])?;
+    }
     // Without statistics, the first queries after the restore could take minutes.
-    let check = || require_wanted(restic);
-    SqlSession::open(&client, login, APPLICATION)?
-        .ask::<bool>(
-            "SET client_min_messages = error; ANALYZE; SELECT pg_catalog.to_json(true)",
-            Duration::MAX,
-            &check,
-        )
+    run_sql(&format!("ANALYZE; {RETURN_SEARCH_PATH}"))
         .context("the loaded database cannot be analyzed")
         .map(drop)
 }
