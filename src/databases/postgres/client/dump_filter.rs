@@ -13,6 +13,9 @@ const TRAILER: &[u8] = b"-- PostgreSQL database dump complete";
 /// The commands of psql that `pg_dump` writes.
 const SKIPPED_COMMANDS: [&[u8]; 4] = [b"\\connect ", b"\\encoding ", b"\\restrict ", b"\\unrestrict "];
 
+/// Without a search path, a check or a view fails if its function names anything without a schema.
+const CLEAR_SEARCH_PATH: &[u8] = b"SELECT pg_catalog.set_config('search_path', '', false);";
+
 #[derive(Debug, PartialEq, Eq)]
 enum Treatment {
     Keep,
@@ -79,11 +82,20 @@ fn prepare_extension(statement: &[u8]) -> String {
     block.replace('\n', " ")
 }
 
-/// Returns true if rows follow.
-fn write_statement(statement: &mut Statement, output: &mut impl Write) -> anyhow::Result<bool> {
+/// Returns true if rows follow. `is_before_objects` holds from the header of `pg_dump` until the first object. There,
+/// `--clean` drops what an empty database does not have.
+fn write_statement(
+    statement: &mut Statement,
+    is_before_objects: &mut bool,
+    output: &mut impl Write,
+) -> anyhow::Result<bool> {
     let words: Vec<&str> = statement.words.iter().map(String::as_str).collect();
-    let treatment = choose_treatment(&words)?;
     let (before, code) = statement.text.split_at(statement.start);
+    let is_cleaning =
+        *is_before_objects && matches!(words[..], ["drop" | "alter", ..]) && words.contains(&"drop");
+    let treatment =
+        if is_cleaning || code == CLEAR_SEARCH_PATH { Treatment::Skip } else { choose_treatment(&words)? };
+    *is_before_objects &= treatment == Treatment::Skip || matches!(words[..], ["set" | "select", ..]);
     let line_ends = |text: &[u8]| text.iter().copied().filter(|byte| *byte == b'\n').collect::<Vec<u8>>();
     match treatment {
         Treatment::Keep | Treatment::Copy => output.write_all(&statement.text)?,
@@ -115,6 +127,7 @@ pub fn copy_dump(mut dump: impl BufRead, output: &mut impl Write) -> anyhow::Res
     let mut statement = Statement::default();
     let mut is_in_rows = false;
     let mut awaits_trailer = false;
+    let mut is_before_objects = false;
     let mut line = Vec::new();
     for number in 1_u64.. {
         line.clear();
@@ -128,6 +141,7 @@ pub fn copy_dump(mut dump: impl BufRead, output: &mut impl Write) -> anyhow::Res
         }
         let mut rest = line.strip_prefix(b"\xef\xbb\xbf").filter(|_| number == 1).unwrap_or(&line);
         if !statement.has_begun() {
+            is_before_objects |= rest.trim_ascii_end() == HEADER;
             awaits_trailer =
                 (awaits_trailer || rest.trim_ascii_end() == HEADER) && rest.trim_ascii_end() != TRAILER;
             if SKIPPED_COMMANDS.iter().any(|command| rest.starts_with(command)) {
@@ -135,7 +149,8 @@ pub fn copy_dump(mut dump: impl BufRead, output: &mut impl Write) -> anyhow::Res
             }
         }
         while let Some(after) = statement.take(rest).with_context(|| format!("line {number}"))? {
-            is_in_rows = write_statement(&mut statement, output).with_context(|| format!("line {number}"))?;
+            is_in_rows = write_statement(&mut statement, &mut is_before_objects, output)
+                .with_context(|| format!("line {number}"))?;
             if is_in_rows {
                 output.write_all(b"\n")?;
                 break;
@@ -165,6 +180,16 @@ mod tests {
         let dump = "\\restrict a\nALTER TABLE public.\"t;\"\n OWNER TO \"U\";\nBEGIN; GRANT ALL ON t TO u; select 1;\nCOMMIT;\n\
                     CREATE SCHEMA s;";
         assert_eq!(filter(dump).unwrap(), "\n\n\n select 1;\n\nCREATE SCHEMA IF NOT EXISTS s;");
+    }
+
+    #[test]
+    fn a_dump_neither_cleans_the_empty_database_nor_clears_its_search_path() {
+        let frame =
+            |sql: &str| format!("-- PostgreSQL database dump\n{sql}\n-- PostgreSQL database dump complete\n");
+        let start = "SELECT pg_catalog.set_config('search_path', '', false);\nALTER TABLE t DROP CONSTRAINT c;\nDROP TABLE t;\n";
+        let rest = "CREATE TABLE t ();\nDROP TABLE t;";
+        assert_eq!(filter(&frame(&format!("{start}{rest}"))).unwrap(), frame(&format!("\n\n\n{rest}")));
+        assert_eq!(filter("DROP TABLE t;").unwrap(), "DROP TABLE t;");
     }
 
     #[test]
