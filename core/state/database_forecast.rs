@@ -110,7 +110,7 @@ impl State {
             DatabaseOrigin::New => {
                 format!("the database {name} will be created in {server}{with_extensions}")
             }
-            DatabaseOrigin::Adopted => format!("{project} will adopt {database}{with_extensions}"),
+            DatabaseOrigin::Adopted => format!("{project} will adopt {database}{with_extensions}; its present logins stay valid until you lock them"),
             DatabaseOrigin::Kept if returns => format!("{project} will get {database} back, with its data"),
             DatabaseOrigin::Kept if added.is_empty() => return,
             DatabaseOrigin::Kept => format!("{database} will get the {noun} {added}"),
