@@ -353,6 +353,7 @@ impl EntryApplier<'_> {
         self.end_count(slot, self.state.data_home(slot).is_some_and(|home| !holds(home)));
         self.restart_copy_count(slot, &pending.node, takes_standby_copy);
         let has_no_files = self.state.continues_without_files(slot, &pending);
+        self.follow_chosen_database(slot, generation);
         if !has_no_files {
             self.follow_steps(slot, &pending, base);
         }

@@ -67,7 +67,6 @@ impl EntryApplier<'_> {
 
     /// Comes right before a generation becomes the newest, while the slot's record still describes the earlier data.
     pub(super) fn follow_steps(&mut self, slot: &SlotId, pending: &PendingData, base: Option<Token>) {
-        self.follow_chosen_database(slot, pending.generation);
         let state = self.state.clone();
         let home = state.data_home(slot);
         let takeover = state.standbys.get(slot).and_then(|standbys| standbys.takeover.as_ref());
