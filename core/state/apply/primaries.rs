@@ -288,6 +288,9 @@ impl EntryApplier<'_> {
             false => (Severity::Notice, ""),
         };
         self.note_primary(name, level, &format!("{slot} on {node} will be promoted: {because}{loss}"));
+        if candidate.may_lose || accepts_loss {
+            self.state.doubt_project_databases(Some(name));
+        }
         let duty = if candidate.needs_init { MemberDuty::Init } else { MemberDuty::Promote };
         let skipped = self.state.recovery_epoch().0.saturating_sub(1).saturating_mul(TERMS_PER_EPOCH);
         let earlier_rules = record.rules.iter().filter(|earlier| *earlier != rule && !candidate.may_lose);
