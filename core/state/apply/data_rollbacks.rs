@@ -128,7 +128,9 @@ impl EntryApplier<'_> {
         let result = self.all_or_nothing(|entry, _| {
             entry.set_rollback_stage(project, DataRollbackStage::Done);
             let reporter = entry.operator.replace(record.by.clone());
-            let switched = entry.switch_release(project, record);
+            let switched = entry
+                .switch_release(project, record)
+                .and_then(|_| entry.call_off_steps(project, record.release));
             entry.operator = reporter;
             switched.inspect_err(|why| refusal = Some(why.to_string()))?;
             entry.change_data(slot, confirmation)

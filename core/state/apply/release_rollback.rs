@@ -182,6 +182,19 @@ impl EntryApplier<'_> {
         Ok(reply)
     }
 
+    /// Calls off the runs that an operator has requested for steps which the rollback to this release leaves unchanged.
+    pub(super) fn call_off_steps(&mut self, project: &GroupName, number: u64) -> Result<(), Rejection> {
+        let members =
+            self.state.find_release(project, number).map(|it| it.members.clone()).unwrap_or_default();
+        for (name, member) in &members {
+            if member.spec.role() == ServiceRole::Step && self.state.is_slot_wanted(&name.first_slot()) {
+                self.restore_completed_runs(member);
+                self.keep_step_from_running(name)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Without a completed run to return to, only a stop keeps a step from running.
     fn keep_step_from_running(&mut self, name: &ServiceName) -> Result<(), Rejection> {
         let state = &*self.state;
