@@ -455,10 +455,11 @@ impl<'a> DataSteps<'a> {
         may_be_older: bool,
     ) -> Option<u64> {
         let state = self.state;
-        let running = state.find_running_release(project);
+        let find_original = |number| state.find_original_release(project, number).0;
+        let running = state.find_running_release(project).map(find_original);
         let possible = state.releases_of(project).filter(|(number, release)| {
             release.fate == ReleaseFate::Done
-                && Some(*number) != running
+                && Some(find_original(*number)) != running
                 && state.plan_project_rollback(project, Some(*number)).is_ok()
         });
         let judged =
