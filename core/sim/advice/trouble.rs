@@ -27,9 +27,17 @@ pub(super) struct FollowedAdvice {
     pub(super) piece: PieceOfAdvice,
     request: Option<usize>,
     pub(super) since_us: u64,
-    /// The record of the data that the act is about, as it was before, whether they were reverted, and the database
-    /// that was chosen for them.
-    data: Option<(SlotData, bool, Option<DatabaseVersion>)>,
+    /// The data that the act is about, as they were before.
+    data: Option<AdvisedData>,
+}
+
+#[derive(Clone, PartialEq)]
+struct AdvisedData {
+    record: SlotData,
+    is_reverted: bool,
+    chosen_database: Option<DatabaseVersion>,
+    /// True if a choice of a backup still waits for its node.
+    has_open_restore: bool,
 }
 
 impl FollowedAdvice {
@@ -99,7 +107,7 @@ impl FollowedAdvice {
     }
 }
 
-fn find_data(act: &Act, world: &SimWorld) -> Option<(SlotData, bool, Option<DatabaseVersion>)> {
+fn find_data(act: &Act, world: &SimWorld) -> Option<AdvisedData> {
     let (Act::UseCopy(slot, ..)
     | Act::Restore(slot, _)
     | Act::StartEmpty(slot)
@@ -109,11 +117,12 @@ fn find_data(act: &Act, world: &SimWorld) -> Option<(SlotData, bool, Option<Data
         return None;
     };
     let state = newest_state(&world.hosts, &world.ctx)?;
-    Some((
-        state.data.get(slot)?.clone(),
-        state.find_reverted_home(slot).is_some(),
-        state.find_wanted_database(slot),
-    ))
+    Some(AdvisedData {
+        record: state.data.get(slot)?.clone(),
+        is_reverted: state.find_reverted_home(slot).is_some(),
+        chosen_database: state.find_wanted_database(slot),
+        has_open_restore: state.find_open_restore(slot).is_some(),
+    })
 }
 
 fn is_purpose_reached(act: &Act, state: &State, reading: &Reading) -> bool {
