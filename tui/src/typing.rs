@@ -105,6 +105,8 @@ impl Typing {
         }
         let added = match (KeyKind::of(key), receiver) {
             (KeyKind::Steering, _) => return self.letters = 0,
+            // An operator may type one command after the other.
+            (KeyKind::Character(':'), KeyReceiver::Commands) => self.letters > 0,
             (KeyKind::Character(character), KeyReceiver::Commands) => !MOVING_CHARACTERS.contains(character),
             // `l` chooses a node or a time span there.
             (KeyKind::Character(character), KeyReceiver::Question) => !"yhHlL".contains(character),

@@ -103,7 +103,10 @@ pub(crate) fn on_key(app: &mut App, mut dialog: Box<Dialog>, key: KeyEvent) -> V
         }
         type_into(&mut dialog, key, chord);
         dialog.update_armed(app.now_ms);
-    } else if let (KeyKind::Character(character), false) = (KeyKind::of(key), dialog.is_confirmed_early) {
+    } else if let KeyKind::Character(character) = KeyKind::of(key)
+        && !dialog.is_confirmed_early
+        && chord != dialog.opened_by
+    {
         app.show_notice(
             Severity::Notice,
             format!("nothing was done: only y confirms, and {character:?} was pressed"),

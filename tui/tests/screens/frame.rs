@@ -174,7 +174,7 @@ fn enter_lists_the_actions_that_apply_and_enter_again_opens() {
 fn a_key_in_the_menu_only_opens_a_dialog_about_the_subject_of_the_menu() {
     let mut cockpit = Keys::over(healthy(), 80, 24);
     cockpit.all(&["2", "j", "enter"]).take(Msg::View(Arc::new(healthy())));
-    assert_eq!(cockpit.all(&["c", "enter", "c"]).outs, []);
+    assert_eq!(cockpit.all(&["c", "enter"]).outs, []);
     assert_eq!(submitted_lines(cockpit.press("y")), ["quorate cordon n2"]);
     assert_shows(cockpit.all(&["enter", "K", "k"]), &["kill node n2"]);
 }

@@ -33,7 +33,10 @@ fn the_past_is_marked_stands_still_and_takes_no_act() {
     assert_shows(&cockpit, &["PAST", "this is the past"]);
     assert!(submitted_lines(&cockpit).is_empty());
     cockpit.press("z").take(Msg::Past(Ok(past)));
-    assert!(!cockpit.press("2").press("c").screen().contains("PAST") && submitted_lines(&cockpit).len() == 1);
+    assert!(
+        !cockpit.all(&["esc", "2", "c", "y"]).screen().contains("PAST")
+            && submitted_lines(&cockpit).len() == 1
+    );
     cockpit.press("[").take(Msg::Past(Err("nothing is recorded".to_owned())));
     assert!(!cockpit.screen().contains("PAST"));
 }
@@ -69,7 +72,7 @@ fn a_rollout_is_steered_by_the_keys_that_would_change_it() {
             "{key}"
         );
     }
-    cockpit.all(&["C", "y", ":", "type:rollout promote orders-db", "enter", "y"]);
+    cockpit.all(&["C", "y", "esc", ":", "type:rollout promote orders-db", "enter", "y"]);
     assert_eq!(
         submitted_lines(&cockpit),
         ["promote", "pause", "undo", "promote"].map(|action| format!("quorate rollout {action} orders-db"))

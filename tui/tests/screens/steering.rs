@@ -24,8 +24,10 @@ fn a_drain_asks_and_only_y_confirms_it_bound_to_the_revision_on_screen() {
     let mut cockpit = Keys::over(fixtures::healthy(), 120, 40);
     cockpit.all(&["2", "j", "D"]);
     assert!(cockpit.screen().contains("DRAIN n2"));
-    for key in ["enter", "D", "space", "j", "x"] {
-        cockpit.press(key);
+    assert!(cockpit.all(&["enter", "D"]).screen().contains("DRAIN n2"));
+    for key in ["space", "j", "x"] {
+        assert!(!cockpit.press(key).screen().contains("DRAIN n2"));
+        cockpit.all(&["down", "up", "D"]);
     }
     assert!(cockpit.outs.is_empty(), "{:?}", cockpit.outs);
     cockpit.press("y");
@@ -186,9 +188,10 @@ fn several_marked_nodes_are_cordoned_by_one_question_that_lists_them() {
 }
 
 #[test]
-fn one_cordon_needs_no_question_and_is_undone_by_u() {
+fn a_cordon_asks_and_is_undone_by_u() {
     let mut cockpit = Keys::over(fixtures::healthy(), 120, 40);
-    cockpit.all(&["2", "j", "c", "u"]);
+    assert!(commands(cockpit.all(&["2", "j", "c"])).is_empty());
+    cockpit.all(&["y", "u", "y"]);
     match &commands(&cockpit)[..] {
         [Command::Cordon { node, on: true }, Command::Uncordon { node: same }] => assert_eq!(node, same),
         other => panic!("{other:?}"),

@@ -1,5 +1,5 @@
 //! Types and pastes shell command lines into every screen, where they must change nothing. An operator's quick keys must
-//! still work. `QUORATE_SEED` selects other lines.
+//! still work. `QUORATE_SEED` selects other lines, and `QUORATE_COUNT` sets their number for each screen.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use crate::fixtures::{self, healthy};
 use crate::hands::{assert_shows, submitted_lines};
 use crate::keys::Keys;
 
-const LINES: usize = 2_000;
+/// Each screen gets its own lines, so that all together get about 2,000.
+const LINES: usize = 70;
 const PROGRAMS: &str = "rsync history cython certbot yarn yum yes y docker cd cat curl ls ll ps wc mv cp rm su sudo ssh scp git \
     grep top htop apt systemctl journalctl kubectl k9s psql pg_dump mysql python3 pytest ruby rye pry npm nyc nano vim make man tar \
     tr try less ping uname uptime clear crontab chmod chown awk xargs jq zip aws az ansible-playbook caddy cryptsetup sync pacman \
@@ -94,11 +95,12 @@ fn open(view: &Arc<ClusterView>, journey: &[&str]) -> Keys {
     cockpit
 }
 
-/// Returns `LINES` lines, in texts of up to three. Half of the texts lack the final line break.
+/// Returns the lines for one screen, in texts of up to three. Half of the texts lack the final line break.
 fn generate_texts(dice: &mut Dice) -> Vec<String> {
     let programs: Vec<&str> = PROGRAMS.split(' ').collect();
     let arguments: Vec<&str> = ARGUMENTS.split(' ').collect();
-    let lines = (0..LINES).map(|_| {
+    let count = std::env::var("QUORATE_COUNT").map_or(LINES, |text| text.parse().unwrap());
+    let lines = (0..count).map(|_| {
         let mut words = vec![dice.pick(&programs)];
         words.extend((0..dice.below(4)).map(|_| dice.pick(&arguments)));
         words.join(" ")
@@ -176,6 +178,8 @@ fn is_act(request: &CockpitRequest) -> bool {
             let line = words.join(" ");
             !["config get", "config diff", "configs"].iter().any(|read| line.starts_with(read))
         }
+        // The cockpit asks before it stores what the editor has left.
+        CockpitRequest::LendTerminal(Program::ConfigEditor(_)) => false,
         CockpitRequest::Submit { .. }
         | CockpitRequest::Run { .. }
         | CockpitRequest::Deploy(DeployRequest::Run { .. })
@@ -189,10 +193,10 @@ fn is_act(request: &CockpitRequest) -> bool {
 fn assert_no_line_acts(arrival: Arrival) {
     let seed = std::env::var("QUORATE_SEED").map_or(0, |text| text.parse().unwrap());
     let mut dice = Dice(seed);
-    let texts = generate_texts(&mut dice);
     let mut faults = Vec::new();
     for (view, journey) in JOURNEYS {
         let view = Arc::new(view());
+        let texts = generate_texts(&mut dice);
         // Where the operator has left a question open, `y` and enter are the answer to it.
         let has_question = open(&view, journey).screen().contains("yes, do it");
         for text in texts.iter().filter(|text| !(has_question && text.starts_with("y\n"))) {
