@@ -45,13 +45,8 @@ pub(crate) fn list_edit_choices(app: &App, place: Place, row: &PlaceRow) -> Vec<
 
 pub(crate) fn open_config_editor(app: &mut App, edit: ConfigEdit) -> Vec<CockpitRequest> {
     let past = app.past.as_ref().map(|_| "this is the past".to_owned());
-    // An editor would take the rest of the text for its commands.
-    let text = app
-        .typing
-        .has_stray_letters()
-        .then(|| "that looked like typing; press esc, and ask again".to_owned());
     if let Some(why) =
-        app.explain_missing_right(Act::ChangeServices).or(past).or_else(|| app.explain_detached()).or(text)
+        app.explain_missing_right(Act::ChangeServices).or(past).or_else(|| app.explain_detached())
     {
         app.show_notice(Severity::Warning, format!("cannot change {}: {why}", edit.name));
         return Vec::new();

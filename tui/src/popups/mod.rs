@@ -39,7 +39,7 @@ pub(crate) fn on_key(app: &mut App, key: KeyEvent) -> Vec<CockpitRequest> {
         Popup::Help(help) => help::on_key(app, help, chord),
         Popup::Palette(palette) => palette::on_key(app, palette, key),
         Popup::Prompt(prompt) => prompt::on_key(app, prompt, key),
-        Popup::Picker(picker) => picker::on_key(app, picker, chord),
+        Popup::Picker(picker) => picker::on_key(app, picker, key),
         Popup::Dialog(dialog) => dialog::on_key(app, dialog, key),
         Popup::Editor(editor) => editor::on_key(app, editor, key),
     }

@@ -1,6 +1,7 @@
 //! A list to pick from: the node, instance or version for a command, a column to sort by, or an alert to inspect. A
 //! choice that changes the cluster is confirmed afterwards.
 
+use crossterm::event::KeyEvent;
 use quorate_paint::chord::{Chord, scroll_by_key};
 use quorate_paint::format;
 use quorate_paint::placement::{largest_area, place_box, text_box_width};
@@ -35,13 +36,15 @@ use crate::releases::actions::ask_release_rollback;
 use crate::rows::level_role;
 use crate::subjects::subject_picker;
 use crate::table_model::TableId;
+use crate::typing::KeyKind;
 
 /// The lines that are searched for a decision, which bounds the work for a long list.
 const MAX_SEARCHED_LINES: usize = 9;
 /// A table of choices is left out if it would leave the list fewer lines than this.
 const MIN_LISTED_LINES: usize = 3;
 
-pub(crate) fn on_key(app: &mut App, mut picker: Picker, chord: Chord) -> Vec<CockpitRequest> {
+pub(crate) fn on_key(app: &mut App, mut picker: Picker, key: KeyEvent) -> Vec<CockpitRequest> {
+    let chord = Chord::from(key);
     if chord.is_key("esc") || chord.is_key("q") {
         return Vec::new();
     }
@@ -49,6 +52,14 @@ pub(crate) fn on_key(app: &mut App, mut picker: Picker, chord: Chord) -> Vec<Coc
         .line_number()
         .and_then(|line| (0..picker.choices.len()).find(|at| picker.digit_of(*at) == Some(line + 1)));
     picker.selected = numbered.unwrap_or(picker.selected);
+    // A few choices act at once, such as an editor or a test message to everybody on call.
+    if app.typing.has_stray_letters() {
+        app.show_notice(
+            Severity::Warning,
+            "nothing was chosen: that looked like typing; press esc, and ask again",
+        );
+        return Vec::new();
+    }
     if chord.is_key("enter") || numbered.is_some() {
         match picker.choices.get(picker.selected) {
             Some(choice)
@@ -65,6 +76,8 @@ pub(crate) fn on_key(app: &mut App, mut picker: Picker, chord: Chord) -> Vec<Coc
         }
     } else if let Some(at) = scroll_by_key(picker.selected, chord, 20, picker.choices.len() + 19) {
         picker.selected = at;
+    } else if matches!(KeyKind::of(key), KeyKind::Character(_)) {
+        return Vec::new();
     }
     app.popups.push(Popup::Picker(picker));
     Vec::new()

@@ -63,7 +63,7 @@ fn an_instance_is_moved_by_an_arrow_after_the_plan_of_that_very_move() {
     cockpit.take(wanted);
     cockpit.take(earlier);
     assert_shows(&cockpit, &["→ here", "plan of quorate migrate orders-db/0 --to n3."]);
-    assert!(submitted_lines(cockpit.all(&["enter", "m"])).is_empty());
+    assert!(submitted_lines(cockpit.press("enter")).is_empty());
     assert_eq!(submitted_lines(cockpit.press("y")), ["quorate migrate orders-db/0 --to n3"]);
 }
 

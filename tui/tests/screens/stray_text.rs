@@ -178,8 +178,6 @@ fn is_act(request: &CockpitRequest) -> bool {
             let line = words.join(" ");
             !["config get", "config diff", "configs"].iter().any(|read| line.starts_with(read))
         }
-        // The cockpit asks before it stores what the editor has left.
-        CockpitRequest::LendTerminal(Program::ConfigEditor(_)) => false,
         CockpitRequest::Submit { .. }
         | CockpitRequest::Run { .. }
         | CockpitRequest::Deploy(DeployRequest::Run { .. })
