@@ -5,6 +5,7 @@ from pathlib import Path
 
 import django
 from django.apps import apps
+from django.db import OperationalError, connection
 from shop import record_ready
 
 django.setup()
@@ -12,7 +13,11 @@ uploads = apps.get_model("shop", "Upload").objects
 Path("/tmp/ready").touch()
 record_ready()
 while True:
-    for upload in uploads.filter(size=None):
-        upload.size = upload.file.size
-        upload.save()
+    try:
+        for upload in uploads.filter(size=None):
+            upload.size = upload.file.size
+            upload.save()
+    except OperationalError:
+        # The server has failed over, and the next query connects again.
+        connection.close()
     time.sleep(1)
