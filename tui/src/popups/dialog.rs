@@ -219,7 +219,7 @@ fn list_keys(app: &App, dialog: &Dialog) -> Vec<(String, TextRole)> {
     match dialog.armed_left_ms(app.now_ms) {
         _ if dialog.is_answer_held => add("", "confirmed", TextRole::Notice),
         _ if dialog.follows_text => {
-            add("", "NOT DONE: that looked like typing; press y again", TextRole::Alert)
+            add("", "NOT DONE: that looked like typing; press y again", TextRole::Alert);
         }
         _ if dialog.is_confirmed_early => add("", "confirmed; waiting for the plan", TextRole::Notice),
         _ if !dialog.needs_typing() && dialog.needs_second_confirmation => {
