@@ -147,6 +147,23 @@ impl State {
         record.kept.filter(|_| record.tenure != DatabaseTenure::Purging)
     }
 
+    /// Whether a first start without files takes the newest backup. A kept database is newer than that backup, and must
+    /// neither go back unasked nor meet older files, so an operator has to choose unless the backup has no files either.
+    pub fn takes_first_backup(&self, slot: &SlotId, has_files: bool) -> Result<bool, String> {
+        if self.find_kept_database(&slot.service).is_none() {
+            return Ok(true);
+        }
+        if !has_files {
+            return Ok(false);
+        }
+        let stack = slot.service.stack_name();
+        Err(format!(
+            "its database was kept, but no files of it are here, and those in its backup are older than the database. To \
+             take both from the backup: `quorate state {stack} --restore latest`. To keep the database and start with empty \
+             volumes: `quorate state {stack} --empty`"
+        ))
+    }
+
     /// Keeps instances from starting until the server has said what its other data contain. `None` means all servers.
     pub(crate) fn doubt_project_databases(&mut self, server: Option<&ServiceName>) {
         for (project, record) in self.project_databases.clone().iter() {

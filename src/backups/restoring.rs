@@ -236,6 +236,10 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
         state.check_empty_first_start(slot).map_err(anyhow::Error::msg)?;
         return Ok(false);
     };
+    let has_files = chosen.iter().any(|it| it.entry.backup.bytes > 0);
+    if wanted.is_none() && !state.takes_first_backup(slot, has_files).map_err(anyhow::Error::msg)? {
+        return Ok(false);
+    }
     check_volumes(&state, slot, wanted.is_some(), &chosen)?;
     if state.find_restored_backup(slot, order.generation) != Some(&entry.backup) {
         // The download may take hours, and an earlier failure must not be shown for all that time.

@@ -91,17 +91,6 @@ fn describe_restored_start(data: &DataView, deploy: &AcceptedDeploy) -> Option<S
         (None, _) => return None,
     };
     let name = ServiceName::find_stack_in(&data.instance).unwrap_or(&data.instance);
-    let has_kept_database = backups.restoring.is_none()
-        && backup.database.is_none()
-        && backups.backups.iter().any(|listed| listed.id == backup.id && listed.database.is_some());
-    if has_kept_database {
-        return (backup.bytes > 0).then(|| {
-            format!(
-                "{name} has its files from {}, and has kept its database, which may be newer.",
-                backup.describe()
-            )
-        });
-    }
     Some(format!("{name} {verb} from {}.", backup.describe()))
 }
 

@@ -74,6 +74,17 @@ impl SimNode {
             let is_chosen = matches!(need, BackupNeed::Chosen(_));
             return Poll::Ready(if is_chosen { Err("the repository has no backup") } else { Ok(None) });
         };
+        if need == BackupNeed::FirstStart {
+            match self.state.takes_first_backup(slot, backup.last > 0) {
+                Ok(true) => {}
+                Ok(false) => return Poll::Ready(Ok(None)),
+                Err(_) => {
+                    return Poll::Ready(Err(
+                        "its database was kept, and is newer than the files in its backup",
+                    ));
+                }
+            }
+        }
         let began_us = *self.downloads.entry((slot.clone(), *generation)).or_insert(ctx.now_us);
         if began_us == ctx.now_us {
             self.report_backup(host, ctx, slot, *generation, own);

@@ -106,16 +106,6 @@ impl EntryApplier<'_> {
             self.state.find_owned_database(&slot.service).filter(|(_, it)| it.kept.is_some())
         {
             self.state.project_databases.update(&project, |record| record.kept = None);
-            let backup = self
-                .state
-                .find_restored_backup(slot, generation)
-                .filter(|it| it.bytes > 0 && version.is_none());
-            if let Some(id) = backup.map(|backup| backup.id) {
-                let text = format!(
-                    "{project} gets its files from the backup {id}, and keeps its database, which may be newer than those"
-                );
-                self.emit_data_note(slot, Severity::Warning, text);
-            }
         }
         let Some(version) = version else { return };
         let is_replaced = version != self.state.current_database_version(slot);

@@ -40,7 +40,7 @@ pub struct ProjectDatabaseRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeptDatabase {
     Alone,
-    /// The files may be gone or empty by the next start, and then come from a backup.
+    /// The files may be gone by the next start, or may have been empty.
     WithFiles,
 }
 

@@ -280,13 +280,7 @@ pub(crate) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
         overdue_at,
         started_from: state.data_home(slot).and_then(|home| {
             let backup = state.find_restored_backup(slot, home.generation)?;
-            let mut shown = show(backup);
-            let versions = state.database_versions.get(&slot.service);
-            // The files may have come without the database.
-            shown.database.take_if(|_| {
-                versions.is_none_or(|it| it.periods.iter().all(|it| it.since != home.generation))
-            });
-            Some((shown, home.generation.revision.0))
+            Some((show(backup), home.generation.revision.0))
         }),
         failure: written.and_then(|record| record.failure.clone()),
         pruning_failure,

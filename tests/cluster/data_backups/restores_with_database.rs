@@ -186,7 +186,21 @@ fn a_deleted_project_with_an_empty_volume_returns_to_its_database_and_not_to_its
     assert!(!said.contains("started from"), "{said}");
     assert_eq!(run_sql(&cluster, "shop", "table note"), "later");
 
-    cluster.expect_text("state shop --restore latest --confirm shop --wait", "will get the backup");
+    // With files in the backup, the cluster cannot tell an emptied volume from a lost one.
+    run_sql(&cluster, "shop", "update note set word = 'saved'");
+    fs::write(locate_note(&cluster, "shop"), "saved").unwrap();
+    cluster.expect_text("backups shop --now", "made the backup");
+    run_sql(&cluster, "shop", "update note set word = 'later'");
+    fs::remove_file(locate_note(&cluster, "shop")).unwrap();
+    cluster.expect_text("delete shop --wait", "is kept as long as");
+    cluster.expect_text("deploy -f compose.yaml", "back, with its data");
+    await_some("the project waits for a choice", || {
+        let said = cluster.expect_text("why shop", "");
+        if said.contains("its database was kept") { Ok(()) } else { Err(said) }
+    });
+    assert_eq!(run_sql(&cluster, "shop", "table note"), "later");
+
+    cluster.expect_text("state shop --restore latest --confirm shop --wait", "the backup");
     assert_eq!(run_sql(&cluster, "shop", "table note"), "saved");
     assert_eq!(
         run_sql(&cluster, "shop", "select proconfig is null from pg_proc where proname = 'is_word'"),
