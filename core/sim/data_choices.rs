@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use quorate_model::data::MaxLoss;
+use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_model::spec::ServiceSpec;
 use quorate_state::command::{Command, DataChange};
@@ -133,6 +134,16 @@ fn decide_on_slot(
             }
         };
         return change(DataChange::KeepCurrent).filter(|_| is_stuck);
+    }
+    // A project that was deployed again has its database, but no longer its files.
+    if data.home.is_none() && wait.is_some() && state.takes_first_backup(slot, true).is_err() {
+        let has_backup = state.find_backups(slot).is_some_and(|record| !record.backups.is_empty());
+        let restores = has_backup && state.revision.0.is_multiple_of(2);
+        return change(if restores {
+            DataChange::Restore(WantedBackup::Latest)
+        } else {
+            DataChange::StartEmpty
+        });
     }
     let is_leaving = |node: &NodeId| state.nodes.get(node).is_some_and(|record| record.leaving);
     let home = data.home.as_ref()?;
