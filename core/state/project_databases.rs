@@ -134,7 +134,10 @@ impl State {
             DatabaseWait::Purging { server, name }
         } else if record.presence == DatabasePresence::Missing {
             let stack = project.name_whole().map(|owner| owner.first_slot());
-            let has_backups = stack.is_some_and(|slot| self.backup_policy(&slot).is_some());
+            let has_backups = stack.is_some_and(|slot| {
+                self.backup_policy(&slot).is_some()
+                    && self.find_backups(&slot).is_some_and(|it| !it.backups.is_empty())
+            });
             DatabaseWait::Missing { project, server, name, has_backups }
         } else {
             DatabaseWait::Preparing { server, name }
