@@ -76,7 +76,7 @@ pub(crate) fn on_key(app: &mut App, mut picker: Picker, key: KeyEvent) -> Vec<Co
         }
     } else if let Some(at) = scroll_by_key(picker.selected, chord, 20, picker.choices.len() + 19) {
         picker.selected = at;
-    } else if matches!(KeyKind::of(key), KeyKind::Character(_)) {
+    } else if matches!(KeyKind::of(key), KeyKind::Character(character) if !character.is_ascii_digit()) {
         return Vec::new();
     }
     app.popups.push(Popup::Picker(picker));

@@ -109,7 +109,7 @@ impl Keys {
             for c in text.chars() {
                 self.take(Msg::Key(KeyEvent::new(KeyCode::Char(c), KeyModifiers::NONE)));
             }
-            return self;
+            return self.await_held_key();
         }
         let (rest, modifiers) = match name.strip_prefix("ctrl-") {
             Some(rest) => (rest, KeyModifiers::CONTROL),
@@ -147,6 +147,10 @@ impl Keys {
             let plan = PlanPreview { revision: Revision(0), lines: Vec::new(), digest: String::new() };
             self.take(Msg::PlanPreview { id, outcome: Ok(plan) });
         }
+        self.await_held_key()
+    }
+
+    fn await_held_key(&mut self) -> &mut Keys {
         if let Some(ms) = self.app.held_key_left_ms() {
             self.wait(ms);
         }

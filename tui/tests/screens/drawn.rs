@@ -32,8 +32,6 @@ impl Dice {
 fn confirming_keys(request: &CockpitRequest) -> Option<&'static [&'static str]> {
     Some(match request {
         CockpitRequest::Submit { command, .. } => match **command {
-            Command::Cordon { .. } => &["y", "c"],
-            Command::Uncordon { .. } => &["y", "u"],
             Command::Fence { .. }
             | Command::AttestDead { .. }
             | Command::StopService { .. }
@@ -74,9 +72,16 @@ fn drawn_input_never_panics_and_never_acts_unconfirmed() {
         let mut cockpit =
             Keys::new(80, 24, CockpitSettings { terminal_env, is_read_only, ..CockpitSettings::default() });
         let mut view = views[0].clone();
+        let mut planned: Vec<&str> = Vec::new();
         for _ in 0..400 {
             let mut key = "";
             match dice.below(24) {
+                _ if !planned.is_empty() => {
+                    key = planned.remove(0);
+                    cockpit.press(key);
+                }
+                // Drawn keys look like text, so they rarely get as far as an answer that counts.
+                8 => planned = vec!["esc", dice.pick(&["r", "c", "D"]), "y"],
                 0 => {
                     let (width, height) = if dice.below(60) == 0 {
                         (500, 200)
