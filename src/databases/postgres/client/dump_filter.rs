@@ -188,7 +188,7 @@ mod tests {
             |sql: &str| format!("-- PostgreSQL database dump\n{sql}\n-- PostgreSQL database dump complete\n");
         let start = "SELECT pg_catalog.set_config('search_path', '', false);\nALTER TABLE t DROP CONSTRAINT c;\nDROP TABLE t;\n";
         let rest = "CREATE TABLE t ();\nDROP TABLE t;";
-        assert_eq!(filter(&frame(&format!("{start}{rest}"))).unwrap(), frame(&format!("\n\n\n{rest}")));
+        assert_eq!(filter(&frame(&format!("{start}{rest}"))).unwrap(), format!("\n\n\n\n{rest}"));
         assert_eq!(filter("DROP TABLE t;").unwrap(), "DROP TABLE t;");
     }
 
