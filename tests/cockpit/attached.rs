@@ -335,6 +335,7 @@ fn drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal() {
     std::fs::remove_dir_all(demo.home.path().join("state")).unwrap();
     let mut screen = demo.attach(&[], &[]);
     screen.press("2c");
+    screen.confirm();
     screen.until("an act would have been counted", SOON, |_| count_acts() == 1);
 }
 

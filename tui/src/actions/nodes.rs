@@ -83,6 +83,8 @@ pub(crate) fn ask_cordon(app: &mut App, on: bool, by: Chord) {
     let title = if on { "CORDON" } else { "UNCORDON" };
     let moves =
         drains.then(|| ("moves in progress are cancelled; what has moved stays".to_owned(), TextRole::Base));
+    let effect =
+        on.then(|| ("what runs there stays, and nothing new is placed there".to_owned(), TextRole::Base));
     let is_open = |node: &NodeView| node.schedulable && !nodes.contains(&node.name);
     let closes_all =
         on && app.view.as_ref().is_some_and(|view| !view.nodes.values().any(|node| is_open(node)));
@@ -93,7 +95,7 @@ pub(crate) fn ask_cordon(app: &mut App, on: bool, by: Chord) {
         )
     });
     let mut dialog = Dialog::new(title, Confirmation::PressY, by, actions)
-        .with_section("", moves.into_iter().chain(stall).collect());
+        .with_section("", moves.into_iter().chain(effect).chain(stall).collect());
     if let (false, [node]) = (on, &nodes[..]) {
         dialog.choice = Some(ChoiceAction::Uncordon { node: node.clone() });
     }
