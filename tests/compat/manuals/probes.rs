@@ -128,7 +128,9 @@ fn add_command_probes(probes: &mut ManualProbes, words: &[String]) {
     let has_option = |list| own.iter().any(|word| is_among(word.split('=').next().unwrap_or_default(), list));
     // If the manual only names an option, that may take the first as its value.
     probes.offline.insert(format!("quorate {quoted} --help --help"));
-    if has_option(UNTYPED_OPTIONS) {
+    // The released dry run accepts any time and any volume, although the restore itself refuses those that do not exist.
+    let names_missing_data = has_option("--restore") && (has_option("--volume") || !has_option("latest"));
+    if has_option(UNTYPED_OPTIONS) || names_missing_data {
         return;
     }
     if is_among(verb, READS) && !has_option(ACTING_OPTIONS) {
