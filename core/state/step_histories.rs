@@ -180,7 +180,8 @@ impl DataSteps<'_> {
     /// The history that the data had just before this time.
     pub(crate) fn find_history_before(&self, time: WallMs) -> StepHistory {
         let period = self.periods().iter().take_while(|period| period.since < time).last();
-        self.read_period(period, |known| known.run.ended_at < time)
+        // The end of a run is dated by its node, whose clock may be behind.
+        self.read_period(period, |known| known.run.ended_at.max(known.run.released_at) < time)
     }
 
     /// The history for the tags of a backup whose files were read between this State and a later one.
