@@ -170,7 +170,7 @@ impl EntryApplier<'_> {
         Ok(())
     }
 
-    fn check_no_step_runs(&self, project: &GroupName) -> Result<(), Rejection> {
+    pub(super) fn check_no_step_runs(&self, project: &GroupName) -> Result<(), Rejection> {
         let Some((number, _)) = self.state.releases_of(project).next() else { return Ok(()) };
         if let Some(step) = self.state.find_running_step(project) {
             return Err(refused(

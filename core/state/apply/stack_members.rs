@@ -49,6 +49,18 @@ impl EntryApplier<'_> {
         }
     }
 
+    /// A deploy of the stack alone must not cut short a step of the release that is in progress.
+    fn check_step_may_be_displaced(&self, name: &ServiceName) -> Result<(), Rejection> {
+        let state = &*self.state;
+        let Some(project) = state.project_of(name) else { return Ok(()) };
+        let has_failed = state.releases_of(project).next().is_some_and(|(_, it)| it.failure.is_some());
+        let is_running = state.find_running_step(project).is_some_and(|step| step.service == *name);
+        if is_running && !has_failed && state.find_member_change(name).is_some() {
+            return self.check_no_step_runs(project);
+        }
+        Ok(())
+    }
+
     /// Follows each deploy or rollback of a member, since any of them may give it the volume of one that has left.
     pub(super) fn stop_replaced_members(&mut self, owner: &ServiceName) -> Result<(), Rejection> {
         let state = &*self.state;
@@ -60,6 +72,7 @@ impl EntryApplier<'_> {
                 let result = RunOutcome::Cancelled.with_detail("the job has left the file of its stack");
                 self.stop_runs(&name, |_, _| true, &result);
             } else {
+                self.check_step_may_be_displaced(&name)?;
                 let is_stopped = self.displace_service(&name)? == Reply::Accepted;
                 // The way back of an unfinished release starts it again, whatever has displaced it.
                 if let Some(project) = self.state.project_of(&name).cloned()
