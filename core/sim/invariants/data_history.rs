@@ -195,8 +195,9 @@ impl DataHistory {
                 let bounded = find_bounded_loss(state, slot, pending).filter(|_| !may_lose);
                 history.bounded_losses.extend(bounded.map(|bounded| (pending.generation, bounded)));
                 *history.may_lose.entry(pending.generation).or_default() |= may_lose || bounded.is_some();
-                if data.choice.as_ref().is_some_and(|choice| history.restore_requests.contains(&choice.token))
-                {
+                // One entry may answer a restore and then choose a copy instead.
+                let choice = data.choice.as_ref().filter(|choice| choice.copy.is_none());
+                if choice.is_some_and(|choice| history.restore_requests.contains(&choice.token)) {
                     history.restores.insert(pending.generation);
                 }
                 let chosen = data.choice.as_ref().and_then(|choice| choice.copy.clone());
