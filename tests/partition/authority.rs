@@ -32,6 +32,10 @@ impl Authority {
     pub fn count_orders(&self) -> usize {
         fs::read_to_string(&self.log).unwrap().matches("Added order").count()
     }
+
+    pub fn count_accounts(&self) -> usize {
+        fs::read_to_string(&self.log).unwrap().matches("accounts in memory").count()
+    }
 }
 
 impl Drop for Authority {

@@ -281,6 +281,7 @@ fn caddy_keeps_its_certificates_through_rollouts_and_a_failover() {
     deploy_text(&cluster, &format!("{SERVICES}---\n{}", print_front(&cluster, &["--address", ADDRESS])));
     let await_sites = |cluster: &Cluster| SITES.map(|site| await_status(cluster, &client, site, 200));
     await_sites(&cluster);
+    assert_eq!(authority.count_accounts(), 1, "the first orders have each registered an account");
     let redirect =
         format!("curl -sS --noproxy '*' -w '%{{redirect_url}}' -H 'Host: shop.example' {ADDRESS}/a");
     assert_eq!(run_outside(&cluster.lab, cluster.dir.path(), &redirect).unwrap(), "https://shop.example/a");

@@ -65,6 +65,9 @@ pub(super) struct CertificateOrders {
     own: OwnCertificates,
     names: BTreeMap<String, OrderedName>,
     offer: watch::Sender<IssuerOffer>,
+    /// False until an order of this process has succeeded. Each of several first orders would register an account of its
+    /// own, and Caddy 2.6 may then store the address of one with the key of another, which fails every later order.
+    has_account: bool,
 }
 
 impl CertificateOrders {
@@ -83,6 +86,7 @@ impl CertificateOrders {
             own: OwnCertificates::new(folder, spec),
             names: BTreeMap::new(),
             offer: watch::Sender::new(IssuerOffer::default()),
+            has_account: false,
         };
         orders.update_names();
         orders.publish();
@@ -117,7 +121,13 @@ impl CertificateOrders {
     fn list_due(&self, is_review: bool) -> Vec<String> {
         let is_due =
             |known: &OrderedName| known.time_until_due().is_zero() || (is_review && known.failed.is_none());
-        self.names.iter().filter(|(_, known)| is_due(known)).map(|(name, _)| name.clone()).collect()
+        let most = if self.has_account || is_review { usize::MAX } else { 1 };
+        self.names
+            .iter()
+            .filter(|(_, known)| is_due(known))
+            .map(|(name, _)| name.clone())
+            .take(most)
+            .collect()
     }
 
     fn update_names(&mut self) {
@@ -169,7 +179,12 @@ impl CertificateOrders {
         let outcome = match started {
             Ok(mut round) => {
                 let outcome = self.await_orders(&mut round, &mut open).await;
+                let is_account_refused = round.log.is_account_refused();
                 round.end().await;
+                if is_account_refused {
+                    self.has_account = false;
+                    self.storage.remove_accounts();
+                }
                 outcome
             }
             Err(error) => Err(error),
@@ -228,6 +243,7 @@ impl CertificateOrders {
         if is_new {
             writeln!(stderr(), "{name} has a new certificate").ok();
             known.stored = stored;
+            self.has_account = true;
             self.storage.mark_order();
         }
         is_new

@@ -84,6 +84,13 @@ pub(super) struct OrderLog {
 }
 
 impl OrderLog {
+    /// True if the authority does not know the stored account, or knows it by another key. Let's Encrypt and Pebble give
+    /// the latter no error type of its own.
+    pub(super) fn is_account_refused(&self) -> bool {
+        let signs = ["acme:error:accountDoesNotExist", "acme:error:malformed - JWS verification error"];
+        self.failures.values().any(|reason| signs.iter().any(|sign| reason.contains(sign)))
+    }
+
     pub(super) fn read_line(&mut self, line: &str) {
         let Ok(OrderLogLine { logger, msg, identifier, error: Some(error) }) = serde_json::from_str(line)
         else {

@@ -84,6 +84,15 @@ impl CaddyStorage {
         Ok(())
     }
 
+    /// Makes the next order register a new account. Certificates stay valid without theirs. No Caddy may be running.
+    pub(super) fn remove_accounts(&self) {
+        for folder in self.list_authority_folders("acme") {
+            if let Err(error) = unless_gone(fs::remove_dir_all(folder.join("users"))) {
+                writeln!(stderr(), "cannot remove the account that the authority refuses: {error}").ok();
+            }
+        }
+    }
+
     /// True from the start of an order until all of its files are written.
     pub(super) fn is_ordering(&self, name: &str) -> bool {
         self.root.join(format!("locks/issue_cert_{name}.lock")).exists()

@@ -226,3 +226,23 @@ fn a_failed_order_has_the_reason_of_the_authority_in_each_version_of_caddy() {
     let offer = IssuerOffer::new(BTreeMap::new(), failures.clone());
     assert_eq!(read_log(&offer.find_file(FAILURES_PATH).unwrap()), failures);
 }
+
+#[test]
+fn an_account_is_replaced_only_if_the_authority_refuses_it() {
+    let is_refused = |error: &str| {
+        let mut log = OrderLog::default();
+        let line = serde_json::json!({"logger": "tls.obtain", "identifier": "shop.example", "error": error});
+        log.read_line(&line.to_string());
+        log.is_account_refused()
+    };
+    assert!(is_refused("HTTP 400 urn:ietf:params:acme:error:malformed - JWS verification error: bad key"));
+    assert!(!is_refused("HTTP 400 urn:ietf:params:acme:error:malformed - Invalid identifiers requested"));
+
+    let folder = TempDir::new().unwrap();
+    let (own, other) =
+        ("acme/ca.example-dir/users/default/default.key", "acme/other-dir/users/default/default.key");
+    write_file(folder.path(), own, "key");
+    write_file(folder.path(), other, "key");
+    CaddyStorage::open(folder.path(), "https://ca.example/dir").unwrap().remove_accounts();
+    assert_eq!([own, other].map(|path| folder.path().join(path).exists()), [false, true]);
+}
