@@ -167,7 +167,7 @@ impl DataSteps<'_> {
         !self.steps.is_empty() || self.record.is_some()
     }
 
-    fn periods(&self) -> &[StepPeriod] {
+    pub(crate) fn periods(&self) -> &[StepPeriod] {
         self.record.map_or(&[], |record| &record.periods)
     }
 
@@ -181,7 +181,13 @@ impl DataSteps<'_> {
     pub(crate) fn find_history_before(&self, time: WallMs) -> StepHistory {
         let period = self.periods().iter().take_while(|period| period.since < time).last();
         // The end of a run is dated by its node, whose clock may be behind.
-        self.read_period(period, |known| known.run.ended_at.max(known.run.released_at) < time)
+        let next = self.periods().iter().find(|period| period.since >= time);
+        let is_granted_before = |token: Token| {
+            next.is_none_or(|next| token.revision < next.revision || token.epoch < next.generation.epoch)
+        };
+        self.read_period(period, |known| {
+            known.run.ended_at.max(known.run.released_at) < time && is_granted_before(known.token)
+        })
     }
 
     /// The history for the tags of a backup whose files were read between this State and a later one.

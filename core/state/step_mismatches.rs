@@ -330,6 +330,20 @@ impl<'a> DataSteps<'a> {
             return Ordering::Equal;
         }
         self.compare_releases(project, found, (wanted.release, wanted.released_at))
+            .then_with(|| self.compare_within_release(found, step))
+    }
+
+    /// A step that was changed alone has run in two versions under one release. The order of their marks decides.
+    fn compare_within_release(&self, found: StepRun, step: &ServiceSpec) -> Ordering {
+        let find_first = |digest: u64| {
+            let is_wanted = |run: StepRun| (run.release, run.digest) == (found.release, digest);
+            self.periods().iter().position(|period| {
+                period.history.iter().any(|mark| mark.step == step.name && mark.run.is_some_and(is_wanted))
+            })
+        };
+        find_first(found.digest)
+            .zip(find_first(step.run_digest()))
+            .map_or(Ordering::Equal, |(a, b)| a.cmp(&b))
     }
 
     /// Numbers decide among the releases that this cluster remembers, so that a wrong clock does not matter there.
