@@ -307,8 +307,10 @@ impl State {
         // A standby copy is put aside under the token just below its generation. The disk with the displaced data may have
         // failed without anybody knowing yet.
         let may_be_last_copy = |home: &DataHome| mark.generation == home.generation.preceding();
+        // Displaced data on a disk that was replaced will not return, so any older copy may be the newest that is left.
+        let is_gone = |home: &DataHome| self.nodes.get(&home.node).is_some_and(|it| it.disk != home.disk);
         is_chosen
-            || data.displaced.iter().any(|displaced| may_be_last_copy(&displaced.home))
+            || data.displaced.iter().any(|it| may_be_last_copy(&it.home) || is_gone(&it.home))
             || is_unrecorded
             || self.copy_count(slot).is_reverted
             || data.pending.is_some()
