@@ -18,7 +18,8 @@ pub(super) fn patience_to_hold(
         || claims().any(|(slot, claim)| !state.is_patience_held(slot, claim, own));
     // An older State may have a longer patience than the one that the leader relies on.
     let is_current = lease.is_some_and(|lease| lease.is_live(now) && state.revision >= lease.revision);
-    if !is_outdated || !(is_current || state.must_drop_patience(own)) {
+    let must_drop = || state.must_drop_patience(own) && !is_replaying(state, own);
+    if !is_outdated || !(is_current || must_drop()) {
         return None;
     }
     let mut table = PatienceTable::default();
@@ -28,4 +29,12 @@ pub(super) fn patience_to_hold(
         }
     }
     Some(Effect::HoldPatience(state.patience_version(), table))
+}
+
+/// True if the node runs an instance that its State has yet to grant, as it does right after a restart. The recovery in that
+/// State may be long over.
+fn is_replaying(state: &State, own: &NodeReport) -> bool {
+    let now = state.current_token();
+    let mut instances = own.slots.values().filter_map(|report| report.instance.as_ref());
+    instances.any(|instance| instance.id.token.epoch == now.epoch && instance.id.token > now)
 }
