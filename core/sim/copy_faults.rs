@@ -54,7 +54,9 @@ pub(super) fn note_undone_writes(
     slots: &[(SlotId, Token)],
 ) {
     let is_current = hosts[source].node.as_ref().is_some_and(|node| node.state.numbers_copies());
-    for (slot, generation) in slots.iter().filter(|_| is_current) {
+    // A folder that is reverted again, before anything was written to it, loses nothing more.
+    let has_writes = |slot: &SlotId| hosts[source].disk.folders.writes_in_place(slot).last > 1;
+    for (slot, generation) in slots.iter().filter(|(slot, _)| is_current && has_writes(slot)) {
         let copies = hosts.iter().filter_map(|host| host.disk.folders.standbys.get(slot));
         let copies =
             copies.filter(|copy| copy.record.generation == *generation).filter_map(|copy| copy.halves[0]);

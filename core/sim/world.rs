@@ -66,6 +66,7 @@ impl SimWorld {
         let no_random_faults = options.script.is_some() || !options.chance;
         let ctx = SimContext {
             has_had_outage: false,
+            awaited_revision: None,
             now_us: 0,
             random,
             step_count: 0,
@@ -499,7 +500,14 @@ impl SimWorld {
                 self.record_violation("after_the_heal_all_placeable_work_runs", why);
                 self.has_ended = true;
             }
-            Err(_) => self.ctx.schedule_after(500_000, SimEvent::CheckSettled),
+            Err(why) => {
+                self.ctx.write_transcript(format_args!("not settled yet: {why:.200}"));
+                if self.end_us - self.ctx.now_us < 20_000_000 {
+                    let nodes = self.hosts.iter().filter_map(|host| host.node.as_ref());
+                    self.ctx.awaited_revision = nodes.map(|node| node.state.revision).max();
+                }
+                self.ctx.schedule_after(500_000, SimEvent::CheckSettled);
+            }
         }
     }
 }

@@ -57,6 +57,9 @@ pub(crate) struct SimContext {
     pub(crate) no_random_faults: bool,
     /// True once there has been a fault other than a sick host.
     pub(crate) has_had_outage: bool,
+    /// The newest revision at the previous look at a world that is slow to settle. Jobs can keep the log so busy that some
+    /// replica is always an entry behind, so it is then enough for each to have reached this one.
+    pub(crate) awaited_revision: Option<Revision>,
     pub(crate) last_lines: VecDeque<String>,
     pub(crate) transcript: Option<Vec<String>>,
     /// The human-readable story, if one is being recorded.

@@ -10,6 +10,7 @@ use crate::host::SimHost;
 use crate::host::copy_records::CopyTruth;
 use crate::host::folders::Writes;
 use crate::host::process::SimProcess;
+use crate::invariants::data_history::DataHistory;
 
 pub(super) fn observe_event(truth: &mut CopyTruth, event: &TrueEvent) {
     match event {
@@ -43,12 +44,18 @@ pub(super) fn observe_event(truth: &mut CopyTruth, event: &TrueEvent) {
     }
 }
 
-pub(super) fn check_not_reverted(truth: &mut CopyTruth, process: &SimProcess) -> CheckResult {
+pub(super) fn check_not_reverted(
+    truth: &mut CopyTruth,
+    history: &DataHistory,
+    process: &SimProcess,
+) -> CheckResult {
     let SimProcess { slot, token, found_writes, .. } = process;
     if truth.undone.get(slot) == Some(found_writes) {
         truth.undone.remove(slot);
     }
-    if truth.undecided.remove(slot) == Some(*found_writes) {
+    // The backup that an operator has asked for may have the same writes as the reverted folder.
+    let is_restored = history.slots.get(slot).is_some_and(|it| it.restores.contains(token));
+    if truth.undecided.remove(slot) == Some(*found_writes) && !is_restored {
         return Err(format!("{slot}@{token} starts on reverted data, with {found_writes}"));
     }
     Ok(())

@@ -32,7 +32,8 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
         .max_by_key(|node| node.state.revision);
     let Some(leader) = leader else { return Err(format!("no leader: {}", describe_replicas(hosts))) };
     let state = &leader.state;
-    if let Some(behind) = nodes.iter().find(|node| node.state.revision < state.revision) {
+    let awaited = ctx.awaited_revision.map_or(state.revision, |earlier| earlier.min(state.revision));
+    if let Some(behind) = nodes.iter().find(|node| node.state.revision < awaited) {
         let id = behind.replica.id;
         let at = behind.state.revision;
         return Err(format!("replica {id} is at {at} of {}: {}", state.revision, describe_replicas(hosts)));

@@ -226,7 +226,7 @@ impl InvariantCheckers {
         self.name_breach("acknowledged_commands_are_never_lost", kept)?;
         let possible = self.no_livelock.check_event(event);
         self.name_breach("the_plan_asks_for_what_is_possible", possible)?;
-        let bounded = self.moves.check_event(event, hosts, ctx.now_us);
+        let bounded = self.moves.check_event(event, ctx.now_us);
         self.name_breach("what_is_broken_everywhere_comes_to_rest", bounded)?;
         let stayed = held_data::check_commit(self.data.state.as_ref(), event);
         self.name_breach("held_data_stay_where_they_are", stayed)?;
@@ -371,7 +371,7 @@ impl InvariantCheckers {
         let fits = capacity::check_capacity(host, hosts, &self.evidence, &excused);
         self.name_breach("capacity_is_never_exceeded", fits)?;
         self.name_breach("each_automatic_port_has_one_process", ports::check_ports(&hosts[host], process))?;
-        let current = copy_trust::check_not_reverted(&mut ctx.copy_truth, process);
+        let current = copy_trust::check_not_reverted(&mut ctx.copy_truth, &self.data, process);
         self.name_breach("nothing_starts_on_reverted_data_unasked", current)?;
         let sound = copy_trust::check_not_suspect(&mut ctx.copy_truth, process);
         self.name_breach("no_failover_uses_a_suspect_copy", sound)?;

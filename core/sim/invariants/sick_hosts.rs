@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::ids::{SlotId, Token};
+use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_model::spec::MoveAfter;
+use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::{Command, RunVerdict};
+use quorate_state::event::Event;
 use quorate_state::{ServiceRecord, State};
 
 use crate::ground_truth::{CheckResult, TrueEvent};
@@ -57,22 +59,46 @@ fn may_move(state: &State, service: &ServiceRecord) -> bool {
         && !state.is_held(&spec.name)
 }
 
-/// For each slot: the failed runs after which it has left a node, since it last worked or was changed. A restarted leader
-/// replays its log, so the same run may be reported twice.
+/// The target of a move can fail or be drained before the instance gets there.
+const MAX_FUTILE_MOVES: usize = 2;
+/// A node is avoided for half an hour of the log's time, so a wrong clock can begin another round of tries.
+const CLOCK_JUMP: Millis = Millis(30 * 60_000);
+
+/// The moves of a slot since it last worked or was changed. A restarted leader replays its log, so the same run may be
+/// reported twice.
 #[derive(Clone, Default)]
-pub(super) struct MoveCounter(BTreeMap<SlotId, BTreeSet<(Token, u32)>>);
+struct FailingSlot {
+    /// The failed runs after which it has left a node.
+    left_runs: BTreeSet<(Token, u32)>,
+    left_nodes: BTreeSet<NodeId>,
+    /// The claim that it has left last, until it has another.
+    leaving: Option<Token>,
+    /// How many moves have led to a node that it had left already.
+    futile_moves: usize,
+}
+
+/// Each other host is tried once. A failover or a drain may cut such a try short, and put the instance back on a host that
+/// it has left. It may then try again, so only the moves to a host that it has left count against it.
+#[derive(Clone, Default)]
+pub(super) struct MoveCounter {
+    slots: BTreeMap<SlotId, FailingSlot>,
+    /// The node of each claim.
+    nodes: BTreeMap<(SlotId, Token), NodeId>,
+    /// The time of the newest event.
+    time: WallMs,
+}
 
 impl MoveCounter {
-    pub(super) fn check_event(&mut self, event: &TrueEvent, hosts: &[SimHost], now_us: u64) -> CheckResult {
+    pub(super) fn check_event(&mut self, event: &TrueEvent, now_us: u64) -> CheckResult {
         const WORKING_US: u64 = 1_000_000;
         match event {
             TrueEvent::Sickened { process } | TrueEvent::Ended { process, .. }
                 if now_us.saturating_sub(process.ready_us) >= WORKING_US =>
             {
-                self.0.remove(&process.slot);
+                self.slots.remove(&process.slot);
             }
             TrueEvent::Applied { state: Some(state), revision, .. } => {
-                self.0.retain(|slot, _| {
+                self.slots.retain(|slot, _| {
                     state.services.get(&slot.service).is_some_and(|it| it.changed != *revision)
                 });
             }
@@ -80,16 +106,39 @@ impl MoveCounter {
                 if let Command::RecordRunEnd { slot, token, run, verdict: RunVerdict::LeavesNode, .. } =
                     &**command
                 {
-                    let runs = self.0.entry(slot.clone()).or_default();
-                    runs.insert((*token, *run));
-                    let moves = runs.len();
-                    // Each other host is tried once. A failover or a drain may put the instance back on one of them.
-                    if moves > hosts.len() + 1 {
-                        return Err(format!("{slot} has moved {moves} times without ever working"));
+                    let failing = self.slots.entry(slot.clone()).or_default();
+                    if failing.left_runs.insert((*token, *run)) {
+                        failing.left_nodes.extend(self.nodes.get(&(slot.clone(), *token)).cloned());
+                        failing.leaving = Some(*token);
+                    }
+                }
+            }
+            TrueEvent::Committed { events, .. } => {
+                for record in events {
+                    if std::mem::replace(&mut self.time, record.at).0.abs_diff(record.at.0) > CLOCK_JUMP.0 {
+                        self.slots.clear();
+                    }
+                    if let Event::Granted { slot, node, token, .. } = &record.event {
+                        self.check_grant(slot, node, *token)?;
                     }
                 }
             }
             _ => {}
+        }
+        Ok(())
+    }
+
+    fn check_grant(&mut self, slot: &SlotId, node: &NodeId, token: Token) -> CheckResult {
+        self.nodes.insert((slot.clone(), token), node.clone());
+        let Some(failing) = self.slots.get_mut(slot) else { return Ok(()) };
+        if failing.leaving.take_if(|left| *left < token).is_some() && failing.left_nodes.contains(node) {
+            failing.futile_moves += 1;
+        }
+        if failing.futile_moves > MAX_FUTILE_MOVES {
+            let moves = failing.left_runs.len();
+            return Err(format!(
+                "{slot} has moved {moves} times without ever working, and is back on {node}"
+            ));
         }
         Ok(())
     }
