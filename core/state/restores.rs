@@ -48,7 +48,8 @@ impl State {
 
     /// The node that has made the chosen backup ready while the instance still ran.
     pub fn find_download_node(&self, slot: &SlotId) -> Option<&NodeId> {
-        let choice = self.data.get(slot)?.choice.as_ref()?;
+        // The choice of a copy has the same token if it is in the entry that answers the restore.
+        let choice = self.data.get(slot)?.choice.as_ref().filter(|choice| choice.copy.is_none())?;
         self.restores.get(slot).filter(|restore| restore.choice == Some(choice.token))?;
         self.data_home(slot).map(|home| &home.node)
     }

@@ -134,7 +134,13 @@ pub(crate) fn has_unrecorded_end(state: &State, observed: &Observed, slot: &Slot
     state.slots.get(slot).into_iter().flat_map(|record| &record.claims).any(|claim| {
         let reported = observed.nodes.get(&claim.node).and_then(|received| received.report.slots.get(slot));
         let ended = reported.and_then(|report| ReportedEnd::from_report(report.instance.as_ref()?));
-        ended.is_some_and(|ended| is_record_due(state, slot, claim, &ended, RunVerdict::Restarts))
+        // Such an end becomes due when the migration ends, which changes nothing else about the slot.
+        let is_leaving =
+            |runs: &SlotRuns| runs.token == claim.token && runs.verdict == RunVerdict::LeavesNode;
+        ended.is_some_and(|ended| {
+            is_record_due(state, slot, claim, &ended, RunVerdict::Restarts)
+                || state.runs.get(slot).is_some_and(is_leaving)
+        })
     })
 }
 
