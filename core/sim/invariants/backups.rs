@@ -1,7 +1,7 @@
 //! Checks that a slot with a backup begins with that backup, both at its first start and after an operator has asked for
 //! a restore.
 
-use quorate_model::data::UNMARKED;
+use quorate_model::data::{DataMark, UNMARKED};
 
 use crate::ground_truth::CheckResult;
 use crate::host::SimHost;
@@ -17,6 +17,11 @@ pub(super) fn check_start(
 ) -> CheckResult {
     let SimProcess { slot, token, found_writes, .. } = process;
     let Some(history) = history.slots.get(slot) else { return Ok(()) };
+    // The disk was wiped during the start, and a service that may lose all its data is not tied to its folder.
+    let is_wiped = host.disk.folders.in_place.get(slot).is_none_or(|folder| folder.mark == DataMark::NONE);
+    if process.spec.run.data_generation.is_none() && is_wiped {
+        return Ok(());
+    }
     let last_run = history.newest.as_ref().map_or(UNMARKED, |newest| newest.token);
     let is_first_start = last_run == UNMARKED && history.losses_allowed.range(..=*token).next().is_none();
     let is_restore = last_run < *token && history.restores.contains(token);

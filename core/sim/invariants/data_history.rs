@@ -254,7 +254,7 @@ impl DataHistory {
 
 /// True for a stack that exists for its database, and has neither a volume nor a folder, nor one of an earlier release. This
 /// does not ask State's own rule, so that a fault in that rule shows as a loss.
-fn is_stack_without_files(state: &State, slot: &SlotId) -> bool {
+pub(super) fn is_stack_without_files(state: &State, slot: &SlotId) -> bool {
     let Some(spec) = state.services.get(&slot.service).map(|service| &service.spec) else { return false };
     let names_none = spec.stack.as_ref().is_some_and(|it| it.volumes.is_empty() && it.folders.is_empty());
     let keeps_none = state

@@ -30,6 +30,10 @@ pub(super) fn check_start(
         return Ok(());
     }
     if ctx.database_server.find_live(project).is_none() {
+        // A crashed container restarts in place without asking the leader. It is no worse off than one that kept running.
+        if process.restart > 0 {
+            return Ok(());
+        }
         return Err(format!("{slot}@{token} starts, and the server has no database of {project}"));
     }
     if !is_admitted(&ctx.database_server.projects, project, process, ctx) {

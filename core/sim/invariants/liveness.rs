@@ -139,6 +139,7 @@ fn check_wanted_slots(
                 // A slot that fits on no node is not placeable, and the planner reports that.
                 if claims.is_empty()
                     && (has_no_room(state, leader, hosts, &slot)
+                        || is_address_held_by_old_version(state, service)
                         || state.is_start_early(name, state.kept_version(&slot).unwrap_or(service.version)))
                 {
                     continue;
@@ -405,4 +406,16 @@ mod tests {
             );
         }
     }
+}
+
+/// True for an address holder whose service still holds the address itself, because its rollout has no room. Any other
+/// rollout has ended by now.
+fn is_address_held_by_old_version(state: &State, holder: &ServiceRecord) -> bool {
+    let Some(service) = holder.spec.origin.address_of.as_ref().and_then(|name| state.services.get(name))
+    else {
+        return false;
+    };
+    let name = &service.spec.name;
+    state.running_rollout(name).is_some()
+        && state.claims_of(name).any(|(_, claim)| service.spec_of(claim.version).holds_addresses())
 }

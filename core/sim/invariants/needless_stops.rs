@@ -21,6 +21,7 @@ use crate::host::SimHost;
 use crate::host::context::SimContext;
 use crate::host::process::SimProcess;
 use crate::inject_fault::find_leader;
+use crate::invariants::data_history::is_stack_without_files;
 
 /// Enough for a plan, its commit and a call of the guard.
 const LEARNING_US: u64 = 1_000_000;
@@ -161,7 +162,9 @@ fn look_up_table(state: &State, node: &NodeId, slot: &SlotId) -> Option<Millis> 
         .constraints
         .iter()
         .any(|rule| rule.attribute == "node" && rule.equal && rule.value == node.as_str());
-    let has_data = spec.state.dir.is_some() && state.data_home(slot).is_some_and(|home| home.node == *node);
+    let has_data = spec.state.dir.is_some()
+        && !is_stack_without_files(state, slot)
+        && state.data_home(slot).is_some_and(|home| home.node == *node);
     let blip = Millis(15_000.min(3 * state.cluster.settings.terms.lease.0));
     match (spec.standby_loss_limit(), state.max_loss_of(&spec.name)) {
         _ if is_pinned || state.nodes.len() == 1 => Some(FOR_EVER),

@@ -44,6 +44,12 @@ impl ServerChecker {
         if let Some(Command::StopService { service }) = asked {
             self.0.insert(service.clone());
         }
+        // Whoever deploys an earlier version of the stack alone takes members out of its file.
+        if matches!(asked, Some(Command::Deploy { spec, .. }) if spec.stack.is_some()) {
+            let was_running = |name| before.services.get(name).is_some_and(|it| !it.stopped);
+            let stopped = after.services.iter().filter(|(name, it)| it.stopped && was_running(*name));
+            self.0.extend(stopped.map(|(name, _)| name.clone()));
+        }
         for (name, _) in
             after.services.iter().filter(|(name, it)| it.stopped && !it.deleting && !self.0.contains(*name))
         {
