@@ -41,7 +41,7 @@ pub(super) fn read_outcome(viewpoint: Viewpoint<'_>, end: &Rehearsal, slot: &Slo
     let (comeback, loss) = if end.state.primaries.contains_key(&slot.service) {
         read_role(viewpoint, end, &slot.service)
     } else {
-        let comeback = read_comeback(viewpoint, end, slot);
+        let comeback = read_service_comeback(viewpoint, end, slot);
         let loss = read_loss(viewpoint, end, slot, &comeback);
         (comeback, loss)
     };
@@ -91,6 +91,22 @@ fn will_acknowledge(set: &MemberSet<'_>) -> bool {
     };
     let rule = set.record.rule();
     set.within(rule).filter(|member| member.is_ready || is_following(member)).count() > rule.sync as usize
+}
+
+/// The only instance of a service that starts first may come back in the other slot of its pair.
+fn read_service_comeback(viewpoint: Viewpoint<'_>, end: &Rehearsal, slot: &SlotId) -> Comeback {
+    let own = read_comeback(viewpoint, end, slot);
+    let service = end.state.services.get(&slot.service);
+    let is_pair =
+        service.is_some_and(|it| it.spec.starts_first && it.spec.replicas == 1) && slot.ordinal <= 1;
+    if !is_pair || !matches!(own, Comeback::Down { until: DownCause::Service }) {
+        return own;
+    }
+    let other = SlotId { service: slot.service.clone(), ordinal: 1 - slot.ordinal };
+    match read_comeback(viewpoint, end, &other) {
+        restart @ Comeback::Restarts { .. } => restart,
+        _ => own,
+    }
 }
 
 fn read_comeback(viewpoint: Viewpoint<'_>, end: &Rehearsal, slot: &SlotId) -> Comeback {
