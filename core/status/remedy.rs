@@ -7,7 +7,9 @@ use quorate_model::units::WallMs;
 use quorate_state::Act;
 use quorate_state::command::RolloutAction;
 use quorate_state::plan_report::ChoiceAction;
+use quorate_view::{ProjectReleaseView, ReplicaCounts};
 
+use crate::fitted_text::FittedText;
 use crate::phrases::service_of;
 
 /// Something that an operator can do from the keyboard. A `String` names an instance, as `SERVICE/ORDINAL`.
@@ -76,6 +78,21 @@ pub trait Voice {
 
     /// A time of day, such as `14:02:07Z`.
     fn format_clock(&self, at: WallMs) -> String;
+
+    /// Says what the loss of a cluster's only host would cost, if this client says that instead of a note on failover.
+    fn word_host_loss(&self) -> Option<FittedText> {
+        None
+    }
+
+    /// The instances of each service that this client does not list, and that the lines therefore do not count.
+    fn list_uncounted(&self) -> Vec<ReplicaCounts> {
+        Vec::new()
+    }
+
+    /// Says what has become of a release, such as `failed and was rolled back`.
+    fn describe_fate(&self, release: &ProjectReleaseView) -> &'static str {
+        release.describe_fate()
+    }
 }
 
 /// The voice of the command line.

@@ -1,6 +1,6 @@
 //! The status lines when nothing has happened: what runs, and whether any one node may die.
 
-use quorate_view::{ClusterView, ServiceView, Severity};
+use quorate_view::{ServiceView, Severity};
 
 use crate::fitted_text::{FittedText, forms};
 use crate::narrator::{Narrator, StatusLines};
@@ -44,14 +44,25 @@ impl InstanceTotals {
             ("HEALTHY", point_to_fatal_loss(narrator).unwrap_or_default())
         };
         let happened = if is_at_risk {
-            forms!["Too few nodes vote for a failover."].followed_by(&self.word_census(view))
+            forms!["Too few nodes vote for a failover."].followed_by(&self.word_census(narrator))
         } else {
-            self.word_census(view)
+            self.word_census(narrator)
         };
-        narrator.lines(word, happened, word_safety(narrator), advice)
+        let mut lines = narrator.lines(word, happened, word_safety(narrator), advice);
+        // The verdict on a single host is always a notice, because nothing fails over. This client does not mention that.
+        if self.healthy >= self.wanted && narrator.voice.word_host_loss().is_some() {
+            lines.level = Severity::Ok;
+        }
+        lines
     }
 
-    fn word_census(self, view: &ClusterView) -> FittedText {
+    fn word_census(mut self, narrator: &Narrator<'_>) -> FittedText {
+        let view = narrator.view;
+        for counts in narrator.voice.list_uncounted() {
+            self.helpers += 1;
+            self.healthy = self.healthy.saturating_sub(counts.healthy.into());
+            self.wanted = self.wanted.saturating_sub(counts.wanted.into());
+        }
         let nodes = count_noun(view.nodes.len(), "node");
         let alive = match view.nodes.len() {
             1 => "The only node is alive".to_owned(),
@@ -62,6 +73,8 @@ impl InstanceTotals {
         let healthy = format!("{} {noun} healthy", format_share(self.healthy, self.wanted));
         let census = if view.services.is_empty() {
             forms!["{alive}. No service is deployed."]
+        } else if narrator.voice.word_host_loss().is_some() {
+            forms!["{services}, {healthy}.", "{healthy}."]
         } else {
             forms!["{alive}. {services}, {healthy}.", "{nodes}, {services}, {healthy}.", "{healthy}."]
         };
@@ -83,7 +96,8 @@ fn point_to_fatal_loss(narrator: &Narrator<'_>) -> Option<FittedText> {
 pub(crate) fn word_safety(narrator: &Narrator<'_>) -> FittedText {
     let view = narrator.view;
     if view.nodes.len() == 1 {
-        return forms!["Nothing fails over until two more nodes join."];
+        let loss = narrator.voice.word_host_loss();
+        return loss.unwrap_or_else(|| forms!["Nothing fails over until two more nodes join."]);
     }
     let tolerance = narrator.outlook.and_then(|outlook| describe_tolerance(outlook, view));
     tolerance.unwrap_or_else(|| narrator.describe_spare_voters())

@@ -40,7 +40,7 @@ pub(super) fn word_failed_release(
 ) -> Option<StatusLines> {
     let ProjectReleaseView { project, number, .. } = release;
     let failure = release.failure.as_ref()?;
-    let fate = release.describe_fate();
+    let fate = narrator.voice.describe_fate(release);
     let reason = quote_text(&failure.because);
     let happened = forms![
         "Release {number} of {project} {fate}: {reason}.",
