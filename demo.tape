@@ -27,7 +27,7 @@ Type "v"
 Wait+Screen@120s /BEFORE AND AFTER EACH RELEASE/
 Sleep 5s
 Type "1"
-Wait+Screen@30s /cpu, memory/
+Wait+Screen@30s /WHERE IT RUNS/
 
 # Its releases, with the output of the step.
 Type "R"
@@ -35,7 +35,7 @@ Wait+Screen@30s /RELEASES of shop/
 Wait+Screen@30s /current/
 Sleep 5s
 Type "1"
-Wait+Screen@30s /cpu, memory/
+Wait+Screen@30s /WHERE IT RUNS/
 Type "j"
 Sleep 2s
 

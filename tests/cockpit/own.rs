@@ -54,7 +54,7 @@ fn the_own_node_outlives_the_cockpit_and_is_stopped_from_it() {
     std::fs::write(config.join("cockpit.toml"), "theme = \"light\"\n[keys]\nleave = \"ctrl-g\"\n").unwrap();
     let mut screen = Screen::of(&[], &home);
     screen.until("its only node is alive", UP, alive);
-    screen.until("it is said how others join", UP, |text| text.contains("quorate join-token"));
+    screen.until("home is that of a single host", UP, |text| text.contains("THIS SERVER"));
     let pid = background.pid();
     screen.press("\u{7}");
     assert_eq!(screen.ended(UP), 0);

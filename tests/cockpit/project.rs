@@ -65,7 +65,7 @@ fn wording_a_pasted_project_gets_its_volume_and_its_variables_and_is_edited_with
         });
     };
     let mut screen = Screen::of(&["--data-dir", cluster.data(0).to_str().unwrap()], home.path());
-    screen.shows("quorum");
+    screen.shows("THIS SERVER");
     screen.press("d");
     screen.shows("NEW SERVICE");
     screen.press(&format!("\x1b[200~name: {name}\n{}\x1b[201~\x13", PROJECT.replace("IMAGE", &image.0)));

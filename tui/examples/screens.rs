@@ -7,6 +7,7 @@
 //!
 //! `real` is a cluster of seven nodes and 40 services with long names, and `real_lost`, `real_drain` and `real_split` are
 //! its incidents. On `release_done`, `release_running`, `release_held` and `release_reverted`, press `R`.
+//! `one_host` is a single server, which has no backups in `one_host_unsaved` and a failed release in `one_host_failed`.
 
 #[path = "../tests/fixtures/mod.rs"]
 mod fixtures;
@@ -25,7 +26,7 @@ use quorate_state::ReleaseFate;
 use quorate_tui::{CockpitRequest, DeployNews, DeployPreview, DeployRequest, Msg, PlanPreview};
 use quorate_view::{ClusterView, JsonAnswer, Outlook};
 
-const USAGE: &str = "usage: screens morning|healthy|lost|drain|empty|no_quorum|split|fenced|to_be_fenced|big|\
+const USAGE: &str = "usage: screens one_host|morning|healthy|lost|drain|empty|no_quorum|split|fenced|to_be_fenced|big|\
                      real|real_lost|real_drain|real_split|FILE.json WIDTHxHEIGHT [ascii|theme:NAME] [KEYS..]";
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -110,6 +111,9 @@ fn load_fixture(name: &str) -> Result<Fixture, Box<dyn Error>> {
     let view = match name {
         "healthy" => fixtures::healthy(),
         "morning" => fixtures::morning::morning(),
+        "one_host" => fixtures::one_host::one_host(),
+        "one_host_unsaved" => fixtures::one_host::one_host_without_backups(),
+        "one_host_failed" => fixtures::one_host::one_host_with_failed_release(),
         "lost" => fixtures::lost(),
         "drain" => fixtures::drain(),
         "empty" => fixtures::empty(),

@@ -18,6 +18,17 @@ use crate::subjects::describe_subject;
 /// The commands that the menu offers while nothing is selected.
 const WITHOUT_SUBJECT: [UiCommand; 3] = [UiCommand::Alerts, UiCommand::Deploy, UiCommand::CopySummary];
 
+/// The commands that the menu leaves out on a single host. Their keys work there too.
+const OF_SEVERAL_HOSTS: [UiCommand; 7] = [
+    UiCommand::Migrate,
+    UiCommand::Drain,
+    UiCommand::Cordon,
+    UiCommand::Fence,
+    UiCommand::TestFence,
+    UiCommand::Attest,
+    UiCommand::WhatIf,
+];
+
 /// True if opening is all that can be done with the selection, as with a group. The row of a list that opens by name
 /// has a menu of its own, and a version opens the dialog for a rollback.
 pub(crate) fn opens_directly(app: &App) -> bool {
@@ -42,6 +53,7 @@ pub(crate) fn build_menu(app: &App) -> ActionMenu {
         .into_iter()
         .chain(own)
         .filter(|cmd| app.can_run(*cmd) && !is_needless_repair(app, *cmd, &subject))
+        .filter(|cmd| !(app.has_one_host() && OF_SEVERAL_HOSTS.contains(cmd)))
         .map(|cmd| build_row(app, cmd, own_subject.clone()))
         .collect();
     put_advised_first(app, &mut rows);
@@ -49,6 +61,7 @@ pub(crate) fn build_menu(app: &App) -> ActionMenu {
         (Some(count), _) => format::count_noun(count, "marked row"),
         (None, RowSubject::Nothing) => "the cluster".to_owned(),
         (None, RowSubject::Operation(id)) => format!("operation {id}"),
+        (None, RowSubject::Service(name)) => name.stack_name().to_owned(),
         (None, _) => name_subject(app, &subject),
     };
     ActionMenu { title, rows, selected: 0, begun_keys: String::new() }
@@ -102,6 +115,11 @@ fn name_subject(app: &App, subject: &RowSubject) -> String {
     describe_subject(app, subject).map(|(name, ..)| name).unwrap_or_default()
 }
 
+/// Names a stack instead of the helper that holds its volumes, which only command lines need.
+fn name_for_people(name: &str) -> &str {
+    ServiceName::find_stack_in(name).unwrap_or(name)
+}
+
 fn name_data(app: &App, subject: Option<&RowSubject>) -> String {
     match (&app.view, subject.map(|subject| app.list_backup_targets(subject)).as_deref()) {
         (Some(view), Some([data])) => name_backup_unit(view, data).to_owned(),
@@ -147,7 +165,7 @@ fn describe_action(app: &App, cmd: UiCommand, subject: Option<&RowSubject>) -> (
         C::Alerts => row("list what needs attention", "alerts".to_owned()),
         C::Deploy => row("deploy a service", "deploy -f FILE".to_owned()),
         C::CopySummary => row("copy a summary", "status".to_owned()),
-        C::Why => row(&format!("explain {name}"), format!("why {name}")),
+        C::Why => row(&format!("explain {}", name_for_people(&name)), format!("why {name}")),
         C::ShowLogs => row(&format!("follow the log of {name}"), format!("logs {name}")),
         C::Graphs => row("show its graphs", String::new()),
         C::Promote => row("continue past the canary", format!("rollout promote {service}")),
@@ -158,7 +176,9 @@ fn describe_action(app: &App, cmd: UiCommand, subject: Option<&RowSubject>) -> (
         C::PauseJob => row("pause the schedule", format!("job pause {name}")),
         C::ResumeJob => row("resume the schedule", format!("job resume {name}")),
         C::CancelRun => row("cancel the run", format!("job cancel {name}")),
-        C::ChooseData => row(&format!("choose the data of {name}"), format!("state {name}")),
+        C::ChooseData => {
+            row(&format!("choose the data of {}", name_for_people(&name)), format!("state {name}"))
+        }
         C::BackUp => row("back up its data now", format!("backups {} --now", name_data(app, subject))),
         C::Restore => row("restore a backup", format!("state {} --restore ID", name_data(app, subject))),
         C::Migrate if matches!(subject, Some(RowSubject::Instance(_))) => {
@@ -168,10 +188,7 @@ fn describe_action(app: &App, cmd: UiCommand, subject: Option<&RowSubject>) -> (
             let slot = find_sole_slot(app, &service).unwrap_or_else(|| format!("{service}/N"));
             row("move an instance to another node", format!("migrate {slot}"))
         }
-        C::Edit => row(
-            &format!("edit {}", ServiceName::find_stack_in(&service).unwrap_or(&service)),
-            "deploy -f FILE".to_owned(),
-        ),
+        C::Edit => row(&format!("edit {}", name_for_people(&service)), "deploy -f FILE".to_owned()),
         C::Variables => row("change a variable", "deploy -f FILE".to_owned()),
         C::Scale => row("change the number of instances", format!("scale {service} N")),
         C::Silence => {
@@ -194,10 +211,10 @@ fn describe_action(app: &App, cmd: UiCommand, subject: Option<&RowSubject>) -> (
             let selected = subject.and_then(|subject| app.service_under(subject));
             let project = selected.and_then(|it| app.view.as_ref()?.find_rollback_project(&it.name));
             let target = project.map_or(service.as_str(), |project| project.as_str());
-            row(&format!("roll {target} back"), format!("rollback {target}"))
+            row(&format!("roll {} back", name_for_people(target)), format!("rollback {target}"))
         }
         C::Restart | C::Stop | C::Start | C::Delete => {
-            row(&format!("{verb} {service}"), format!("{verb} {service}"))
+            row(&format!("{verb} {}", name_for_people(&service)), format!("{verb} {service}"))
         }
         C::Shell => row("open a shell inside it", format!("exec {name}")),
         C::Cordon => row(&format!("place nothing new on {node}"), format!("cordon {node}")),

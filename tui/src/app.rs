@@ -24,6 +24,7 @@ use crate::keymap::Keymap;
 use crate::location::{Location, Pane, ScreenId};
 use crate::log_pane::LogPane;
 use crate::msg::ClusterConnection;
+use crate::one_host::{find_application_row, is_one_host};
 use crate::past::PastPosition;
 use crate::popup_state::Popup;
 use crate::popup_state::editor::Editor;
@@ -256,7 +257,12 @@ impl App {
             (self.follows_worst, self.order_held_until_ms, self.board.cursor.is_on_node) = (true, 0, false);
         }
         match &before {
-            None => self.restore_place(&view),
+            None => {
+                if is_one_host(&view) {
+                    self.table_mut(TableId::Board).selected_id = find_application_row(&view);
+                }
+                self.restore_place(&view);
+            }
             Some(_) if self.past.is_none() && self.wanted_node.as_ref() == Some(&view.me) => {
                 self.wanted_node = None;
                 self.show_notice(Severity::Ok, format!("attached to {}; this is its view now", view.me));

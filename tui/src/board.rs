@@ -8,13 +8,16 @@ use quorate_paint::labels::ClusterNames;
 use quorate_state::plan_report::Question;
 use quorate_status::departures::Departures;
 use quorate_view::delta::changed_rows;
-use quorate_view::{ClusterView, NodeState, NodeView, ServiceView, Severity, ShutdownView, VerdictWord};
+use quorate_view::{
+    ClusterView, NodeState, NodeView, ReplicaCounts, ServiceView, Severity, ShutdownView, VerdictWord,
+};
 
 use crate::app::App;
-use crate::board_facts::{FactColumns, KnownFacts};
+use crate::board_facts::{BoardFact, FactColumns, KnownFacts};
 use crate::folds::MAX_UNFOLDED;
-use crate::groups::is_background;
+use crate::groups::{is_background, is_unlisted};
 use crate::location::BoardCursor;
+use crate::one_host::is_one_host;
 use crate::rows::instances::service_instances;
 use crate::rows::{RowSubject, TableRow, instances};
 use crate::table_model::TableId;
@@ -30,6 +33,8 @@ const MAX_COLUMN_WIDTH: u16 = 48;
 const GROUP_COLUMNS: u16 = 4;
 /// The cursor, the sign of the state, the priority, and the gaps between the parts left of the nodes.
 const TITLE_PADDING: u16 = 11;
+/// A priority and its gap, which a single host does not show.
+pub(crate) const PRIORITY_WIDTH: u16 = 5;
 /// The columns between two cells. The second one belongs to the cursor or the tint of the right cell.
 pub(crate) const CELL_GAP: u16 = 2;
 /// `rolling out` and a space.
@@ -75,6 +80,7 @@ pub(crate) struct Board {
     pub known: KnownFacts,
     /// True during an outage or a decision, when the nodes and the choices need the room.
     pub is_troubled: bool,
+    pub is_one_host: bool,
     pub column_width: u16,
     pub has_hour: bool,
     /// The groups that were opened, the innermost last.
@@ -83,6 +89,8 @@ pub(crate) struct Board {
     pub lost_non_voters: BTreeSet<NodeId>,
     /// The services that are switching their primary over.
     pub switching: BTreeSet<ServiceName>,
+    /// The services that have no row, each with its instances.
+    pub unlisted: BTreeMap<ServiceName, ReplicaCounts>,
     /// The width for which the columns were computed; `None` after the nodes or the open group changed.
     made_for: Option<u16>,
     /// These three only grow, so that the columns stay in place when a service goes or shrinks.
@@ -122,6 +130,10 @@ impl Board {
             } else {
                 self.switching.remove(name);
             }
+            match service.filter(|service| is_unlisted(service)) {
+                Some(service) => self.unlisted.insert(name.clone(), service.count_for_totals()),
+                None => self.unlisted.remove(name),
+            };
             let Some(service) = service else { continue };
             self.known.add_service(service);
             // A folded group counts the instances of many services.
@@ -145,7 +157,8 @@ impl Board {
                 self.made_for = None;
             }
         }
-        if self.known != known_before {
+        if self.known != known_before || self.is_one_host != is_one_host(new) {
+            self.is_one_host = is_one_host(new);
             self.made_for = None;
         }
         for (key, now) in changed_rows(old.map(|old| &old.instances), &new.instances) {
@@ -180,9 +193,17 @@ impl Board {
         self.column_of.get(node).copied()
     }
 
+    fn title_padding(&self) -> u16 {
+        TITLE_PADDING - if self.is_one_host { PRIORITY_WIDTH } else { 0 }
+    }
+
     /// Returns the distance of a column from the left edge. The index after the last column is that of the last hour.
     pub fn column_start(&self, at: usize) -> u16 {
-        TITLE_PADDING + self.name_width + self.count_width + self.note_width + self.column_width * at as u16
+        self.title_padding()
+            + self.name_width
+            + self.count_width
+            + self.note_width
+            + self.column_width * at as u16
     }
 
     /// Returns the distance of the figures or the notes from the left edge.
@@ -229,7 +250,7 @@ impl Board {
         let planned =
             if nodes.len() > usize::from(width / MIN_COLUMN_WIDTH) { 5 } else { nodes.len().max(1) as u16 };
         self.count_width = self.longest_count.clamp(3, (width / 16).max(3));
-        let mut room = width.saturating_sub(TITLE_PADDING + self.count_width);
+        let mut room = width.saturating_sub(self.title_padding() + self.count_width);
         let longest_name = self.longest_name.min(usize::from(width / 5)) as u16;
         self.name_width =
             longest_name.min(room.saturating_sub(MIN_COLUMN_WIDTH * planned)).max(longest_name.clamp(6, 7));
@@ -268,11 +289,12 @@ impl Board {
     /// Chooses the figures that fit beside a number of columns, and returns the room that they leave.
     fn fit_facts(&mut self, view: &ClusterView, room: u16, columns: u16) -> u16 {
         let spare = |column_width: u16| room.saturating_sub(column_width.saturating_mul(columns));
-        let wide = self.known.fit_wide(spare(WORDED_COLUMN_WIDTH));
+        let wide = self.known.fit_wide(spare(WORDED_COLUMN_WIDTH), self.is_one_host);
         self.facts = wide.unwrap_or_else(|| self.known.fit_narrow(spare(MIN_COLUMN_WIDTH)));
         if self.is_troubled {
             // The columns stay in place if they are wide enough.
-            if self.facts.width() > spare(ROOMY_COLUMN_WIDTH) {
+            let lacks_errors = self.known.has_sites && !self.facts.has(BoardFact::Errors);
+            if lacks_errors || self.facts.width() > spare(ROOMY_COLUMN_WIDTH) {
                 self.facts = self.known.keep_errors();
             }
         } else if let Some(left) =

@@ -31,6 +31,10 @@ pub(crate) struct FactColumns {
 }
 
 impl FactColumns {
+    pub fn has(&self, wanted: BoardFact) -> bool {
+        self.shown.iter().any(|(fact, _)| *fact == wanted)
+    }
+
     pub fn width(&self) -> u16 {
         self.shown.iter().map(|(_, width)| width + self.gap).sum()
     }
@@ -65,12 +69,10 @@ impl KnownFacts {
     }
 
     /// Returns all columns with their full words, and with the graph if that fits too.
-    pub fn fit_wide(self, room: u16) -> Option<FactColumns> {
+    pub fn fit_wide(self, room: u16, is_one_host: bool) -> Option<FactColumns> {
+        let release = (BoardFact::Release, if is_one_host { 14 } else { 12 });
         let forms = [(BoardFact::Requests, 19), (BoardFact::Rate, 8)].map(|requests| {
-            self.select(
-                &[(BoardFact::Release, 12), requests, (BoardFact::Errors, 6), (BoardFact::Backup, 6)],
-                2,
-            )
+            self.select(&[release, requests, (BoardFact::Errors, 6), (BoardFact::Backup, 6)], 2)
         });
         forms.into_iter().find(|columns| columns.width() <= room)
     }

@@ -9,9 +9,10 @@ use quorate_model::ids::{GroupName, NodeId, ServiceName};
 use quorate_model::spec::Priority;
 use quorate_paint::theme::Glyphs;
 use quorate_status::{Trouble, TroubleCause};
-use quorate_view::ServiceView;
+use quorate_view::{ServiceView, Severity};
 
 use crate::board_facts::count_last_minute;
+use crate::groups::is_unlisted;
 use crate::rows::TableRow;
 
 /// A board with more services than this folds its groups.
@@ -118,6 +119,20 @@ impl ServiceFold {
             FoldReason::Trouble { is_open: true, .. } => "-",
             FoldReason::Trouble { is_open: false, .. } => "+",
         }
+    }
+
+    /// The healthy and the wanted instances of the services that have a row on the board.
+    pub fn count_listed_instances(&self) -> (u32, u32) {
+        let unlisted = self.services.iter().filter(|service| is_unlisted(service));
+        unlisted.fold((self.healthy, self.wanted), |(healthy, wanted), service| {
+            (healthy - service.replicas.healthy, wanted - service.replicas.wanted)
+        })
+    }
+
+    /// The service of a group that is in the worst trouble, unless that is the owner of its stack.
+    pub fn find_ailing_member(&self) -> Option<&ServiceView> {
+        let telling = &*self.group()?.telling;
+        (telling.verdict.level >= Severity::Warning && telling.spec.stack.is_none()).then_some(telling)
     }
 
     pub fn highest_priority(&self) -> Priority {

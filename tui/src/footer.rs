@@ -5,7 +5,6 @@ use quorate_paint::chord::Chord;
 use quorate_paint::format;
 use quorate_paint::surface::split_left;
 use quorate_paint::theme::TextRole;
-use quorate_view::ClusterKind;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
@@ -63,6 +62,38 @@ fn list_usual_commands(screen: &ScreenId, subject: &RowSubject) -> &'static [UiC
     }
 }
 
+/// Returns the commands for a service or the node of a single host, where nothing can be moved, drained or fenced.
+fn list_lone_commands(app: &App, subject: &RowSubject) -> Option<&'static [UiCommand]> {
+    use UiCommand as C;
+    let has_selection = matches!(
+        app.location.screen,
+        ScreenId::Overview
+            | ScreenId::Nodes
+            | ScreenId::Node(_)
+            | ScreenId::Services
+            | ScreenId::Service(_)
+            | ScreenId::Instances
+    );
+    if !has_selection || !app.has_one_host() {
+        return None;
+    }
+    Some(match (subject, app.service_under(subject)) {
+        (RowSubject::Node(name), _) if app.find_node(name).is_some_and(|node| !node.schedulable) => {
+            &[C::Uncordon, C::Why, C::Graphs]
+        }
+        (RowSubject::Node(_), _) => &[C::Why, C::Graphs, C::Deploy],
+        (_, Some(service)) if service.stopped => &[C::ShowLogs, C::Start, C::Why, C::Deploy],
+        // A project has no instance to open a shell in.
+        (_, Some(service)) if service.spec.stack.is_some() => {
+            &[C::ShowLogs, C::Restart, C::Stop, C::Rollback, C::Why, C::Graphs, C::Deploy]
+        }
+        (_, Some(_)) => {
+            &[C::ShowLogs, C::Restart, C::Stop, C::Shell, C::Rollback, C::Why, C::Graphs, C::Deploy]
+        }
+        (_, None) => return None,
+    })
+}
+
 fn key_line(canvas: &Canvas<'_>, key: &str, role: TextRole, word: &str) -> Line<'static> {
     Line::from(vec![canvas.styled_span(key, role), canvas.styled_span(format!(" {word}  "), TextRole::Dim)])
 }
@@ -90,6 +121,7 @@ fn key_hint(canvas: &Canvas<'_>, app: &App, cmd: UiCommand, context: u16) -> Opt
         UiCommand::Actions if app.location.screen == ScreenId::Place(Place::Backups) => "list and restore",
         UiCommand::CopySummary if context & commands::INCIDENT != 0 => "copy report",
         UiCommand::CopySummary => return None,
+        UiCommand::Shell => "shell",
         _ => app.label_on_release(cmd).unwrap_or(entry.footer_text),
     };
     let asks_for_node = entry.needs_node() && !entry.is_available_in(app.command_context());
@@ -130,13 +162,20 @@ pub(crate) fn draw_keys(canvas: &mut Canvas<'_>, bar: Rect, app: &App) {
         let is_of_mode = entry.all_of & (SIM | PAST) != 0 || entry.any_of == LOG;
         (is_of_mode && !entry.footer_text.is_empty()) || (is_past && entry.cmd == UiCommand::PastBack)
     });
-    let usual = list_usual_commands(&app.location.screen, &app.current_subject());
+    let subject = app.current_subject();
+    let lone = list_lone_commands(app, &subject);
+    let usual = lone.unwrap_or_else(|| list_usual_commands(&app.location.screen, &subject));
+    let has_list_keys = lone.is_none() || !app.is_home();
+    // In a log, the key of the past would be taken for a way to older lines.
+    let offers_past = has_list_keys && !is_past && app.location.screen != ScreenId::Logs;
     let wanted = [UiCommand::Actions, UiCommand::Releases]
         .into_iter()
         .chain(of_mode.map(|entry| entry.cmd))
         .chain(usual.iter().copied())
-        .chain([UiCommand::NextPane, UiCommand::Filter, UiCommand::Sort])
-        .chain((!is_past).then_some(UiCommand::PastBack));
+        .chain(
+            [UiCommand::NextPane, UiCommand::Filter, UiCommand::Sort].into_iter().filter(|_| has_list_keys),
+        )
+        .chain(offers_past.then_some(UiCommand::PastBack));
     let general = [UiCommand::Palette, UiCommand::Leave, UiCommand::Help];
     let general = general.into_iter().skip(usize::from(bar.width < PALETTE_MIN_WIDTH)).filter_map(hint);
     let mut last: Vec<Button> = demo_hint(canvas, app, context).into_iter().chain(general).collect();
@@ -162,25 +201,18 @@ pub(crate) fn draw_notice(canvas: &mut Canvas<'_>, row: Rect, notice: &Notice) {
     canvas.draw_text(row, 0, &text, level_role(notice.level));
 }
 
-/// Draws what the message line shows between notices: the banner, the step of a demo, or how a single node gets company.
+/// Draws what the message line shows between notices: the banner, or the step of a demo.
 /// Home adds the incidents of the last day. A banner can have more than one row.
 pub(crate) fn draw_message(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
     if app.banner.is_empty() {
-        let is_alone = app
-            .view
-            .as_ref()
-            .is_some_and(|view| view.nodes.len() == 1 && view.cluster.kind == ClusterKind::Real);
         if let Some(step) = app.demo_step() {
             canvas.draw_text(area, 0, &format!(" {}", format::clean(&step)), TextRole::Accent);
             return;
         }
-        let hint =
-            if is_alone && app.past.is_none() { " To add hosts, run `quorate join-token`" } else { "" };
-        canvas.draw_text(area, 0, hint, TextRole::Dim);
         let is_told_above = || app.view.as_ref().is_some_and(|view| has_free_line(&app.word_status(view).0));
         if app.summarize_last_day().is_some() && !is_told_above() {
             let texts = app.word_since_yesterday();
-            let rest = split_left(area, hint.len() as u16, 1 + u16::from(is_alone)).1;
+            let rest = split_left(area, 0, 1).1;
             canvas.draw_text(rest, 0, format::first_fitting(&texts, rest.width), TextRole::Notice);
         }
         return;

@@ -27,6 +27,11 @@ pub(crate) fn is_background(service: &ServiceView) -> bool {
     is_finished_step || service.spec.front.as_ref().is_some_and(|front| front.role == FrontRole::Issuer)
 }
 
+/// True for a service that has no row on the board now.
+pub(crate) fn is_unlisted(service: &ServiceView) -> bool {
+    is_background(service) && service.verdict.level < Severity::Warning
+}
+
 /// Puts the entry of each group at the place of its first row. `is_pinned` selects further services that stay listed.
 pub(crate) fn gather_groups(
     rows: Vec<TableRow>,

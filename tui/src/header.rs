@@ -13,6 +13,7 @@ use crate::app::App;
 use crate::canvas::{Canvas, ClickTarget};
 use crate::commands::UiCommand;
 use crate::location::ScreenId;
+use crate::one_host::is_one_host;
 use crate::places::Place;
 use crate::{commands, split, summary};
 
@@ -41,6 +42,8 @@ const TABS: [UiCommand; 12] = [
 const RARE_TABS: [UiCommand; 3] = [UiCommand::Links, UiCommand::Fencing, UiCommand::Raft];
 /// Below this width, a rare tab takes the room of the two names after it.
 const ALL_NAMES_WIDTH: u16 = 105;
+/// From this width, the key of a tab is in brackets.
+const BRACKETS_WIDTH: u16 = 120;
 
 /// The quorum as the title shows it.
 struct QuorumGauge {
@@ -155,7 +158,12 @@ pub(crate) fn draw_title(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &
     ];
     let right = list_notes(app, view, area.width);
     let room = usize::from(area.width).saturating_sub(right.iter().map(|(text, _)| text.width() + 2).sum());
-    let dots = quorum_dots(canvas, &gauge);
+    // The quorum of a single host is worth a word only while it is missing.
+    let is_alone = is_one_host(view) && gauge.role == TextRole::Header && view.standing.leader.is_some();
+    let places = [format!(" {cluster} {sep} on {}", view.me), format!(" {kind}on {me}")];
+    let lone_forms = places.each_ref().map(|place| (place, String::new()));
+    let (forms, dots) =
+        if is_alone { (&lone_forms[..], Vec::new()) } else { (&forms[..], quorum_dots(canvas, &gauge)) };
     let fitting = forms.iter().find(|(before, after)| before.width() + dots.len() + after.width() < room);
     let (before, after) = fitting.unwrap_or(&forms[forms.len() - 1]);
     let mut spans = vec![canvas.styled_span(before.as_str(), gauge.role)];
@@ -242,7 +250,9 @@ fn find_tab(screen: &ScreenId) -> (UiCommand, Option<&'static str>) {
 /// Draws the tabs with their keys. An open list gets a tab at the end, which replaces the last ones on a narrow screen.
 pub(crate) fn draw_tabs(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
     let (current, list) = find_tab(&app.location.screen);
-    let gap = if area.width < 90 { "" } else { " " };
+    // A bare digit before a name would read as a count. The brackets take the gaps until there is room for both.
+    let has_brackets = area.width >= BRACKETS_WIDTH;
+    let gap = if area.width < 90 || (has_brackets && area.width < BRACKETS_WIDTH + 10) { "" } else { " " };
     let is_crowded = RARE_TABS.contains(&current) && area.width < ALL_NAMES_WIDTH;
     let is_simulated = app.view.as_ref().is_some_and(|view| view.cluster.kind == ClusterKind::Sim);
     let shown = TABS.into_iter().filter(|cmd| match cmd {
@@ -254,13 +264,19 @@ pub(crate) fn draw_tabs(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
         let name = match cmd {
             _ if area.width < 80 && !is_current => String::new(),
             UiCommand::Incidents | UiCommand::Backups if is_crowded => String::new(),
-            UiCommand::Operations if area.width < 100 => " ops".to_owned(),
-            _ => format!(" {}", commands::entry_of(cmd).typed_name()),
+            UiCommand::Operations if area.width < 100 => "ops".to_owned(),
+            _ => commands::entry_of(cmd).typed_name().to_owned(),
         };
         let role = |usual| if is_current { TextRole::Selected } else { usual };
+        let (open, close) = match (has_brackets, name.is_empty()) {
+            (true, _) => (" [", "] "),
+            (false, true) => (" ", ""),
+            (false, false) => (" ", ":"),
+        };
         let spans = vec![
-            canvas.styled_span(format!(" {}", app.keymap.name_key(cmd)), role(TextRole::Key)),
-            canvas.styled_span(format!("{name}{gap}"), role(TextRole::Dim)),
+            canvas.styled_span(open, role(TextRole::Dim)),
+            canvas.styled_span(app.keymap.name_key(cmd), role(TextRole::Key)),
+            canvas.styled_span(format!("{close}{name}{gap}"), role(TextRole::Dim)),
         ];
         (Line::from(spans), Some(ClickTarget::Command(cmd)))
     }));

@@ -42,6 +42,7 @@ mod morning_text;
 mod mouse;
 mod msg;
 mod navigation;
+mod one_host;
 mod past;
 mod personal;
 mod places;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::units::Millis;
 use quorate_paint::theme::{Glyphs, TextRole};
 use quorate_status::fates::{describe_fate, shorten_reasons};
@@ -104,7 +104,7 @@ pub(crate) fn fate_role(instance: &LostInstance) -> TextRole {
 
 /// Returns a line for each instance of the node; empty if there is no forecast.
 pub(crate) fn describe_loss(outlook: &Outlook, node: &NodeId) -> Vec<(String, TextRole)> {
-    list_fates(outlook, node, |instance| describe_fate(instance, node))
+    list_fates(outlook, node, |instance| format!("{} {}", instance.slot, describe_fate(instance, node)))
 }
 
 /// Like `describe_loss`, without long reasons.
@@ -113,7 +113,11 @@ pub(crate) fn describe_loss_briefly(
     node: &NodeId,
     view: &ClusterView,
 ) -> Vec<(String, TextRole)> {
-    list_fates(outlook, node, |instance| describe_fate(&shorten_reasons(instance, node, view), node))
+    list_fates(outlook, node, |instance| {
+        // The operator knows the stack, and not the helper that holds its volumes.
+        let name = ServiceName::find_stack_in(&instance.slot).unwrap_or(&instance.slot);
+        format!("{name} {}", describe_fate(&shorten_reasons(instance, node, view), node))
+    })
 }
 
 fn list_fates(
@@ -121,8 +125,7 @@ fn list_fates(
     node: &NodeId,
     word: impl Fn(&LostInstance) -> String,
 ) -> Vec<(String, TextRole)> {
-    let line =
-        |instance: &LostInstance| (format!("{} {}", instance.slot, word(instance)), fate_role(instance));
+    let line = |instance: &LostInstance| (word(instance), fate_role(instance));
     match outlook.losses.get(node) {
         _ if is_outdated(outlook, node) => vec![("being worked out".to_owned(), TextRole::Inferred)],
         None => Vec::new(),

@@ -5,7 +5,9 @@ use quorate_model::units::WallMs;
 use quorate_paint::format;
 use quorate_paint::graph::share_role;
 use quorate_paint::theme::TextRole;
-use quorate_view::{BackupStanding, DiskMorning, MorningFacts, NodeView, ServiceMorning, SiteMorning};
+use quorate_view::{
+    BackupStanding, DiskMorning, MorningFacts, NodeView, ProjectReleaseView, ServiceMorning, SiteMorning,
+};
 
 use crate::rows::{TableRow, nodes};
 
@@ -58,16 +60,39 @@ impl<'a> RowMorning<'a> {
         }
     }
 
+    /// Words the release for a plain line, in which the word `release` precedes it.
     pub fn word_release(&self, now: WallMs) -> Vec<String> {
-        let Some((number, at)) = self.release else { return Vec::new() };
-        let Some(at) = at else { return vec![number.to_string()] };
+        Vec::from_iter(self.release.map(|(number, at)| match at {
+            Some(at) => format!("{number}, {} ago", format_age(now.duration_since(at).0)),
+            None => number.to_string(),
+        }))
+    }
+
+    /// Words the release for its column. A release that is unfinished or held has changed what runs, so the number of its
+    /// predecessor never stands alone.
+    pub fn label_release(&self, newer: Option<&ProjectReleaseView>, now: WallMs) -> (Vec<String>, TextRole) {
+        if let Some(release) = newer {
+            let number = release.number;
+            if release.is_held() {
+                let texts = [" failed", " fail", ""].map(|word| format!("#{number}{word}"));
+                return (texts.into(), TextRole::Critical);
+            }
+            if release.failure.is_none() {
+                let texts = [" deploying", " starts", ""].map(|word| format!("#{number}{word}"));
+                return (texts.into(), TextRole::Accent);
+            }
+        }
+        let Some((number, at)) = self.release else { return (Vec::new(), TextRole::Base) };
+        let Some(at) = at else { return (vec![format!("#{number}")], TextRole::Base) };
         let (count, unit) = measure_age(now.duration_since(at).0);
-        vec![
-            format!("{number}, {count} {unit} ago"),
-            format!("{number}, {count} {unit}"),
-            format!("{number}, {count}{}", &unit[..1]),
-            number.to_string(),
-        ]
+        let texts = vec![
+            format!("#{number}  {count} {unit} ago"),
+            format!("#{number}  {count} {unit}"),
+            format!("#{number} {count} {unit}"),
+            format!("#{number} {count}{}", &unit[..1]),
+            format!("#{number}"),
+        ];
+        (texts, TextRole::Base)
     }
 
     pub fn word_backup(&self, now: WallMs) -> (Vec<String>, TextRole) {
@@ -114,7 +139,7 @@ fn measure_age(ms: u64) -> (u64, &'static str) {
     }
 }
 
-fn format_age(ms: u64) -> String {
+pub(crate) fn format_age(ms: u64) -> String {
     let (count, unit) = measure_age(ms);
     format!("{count} {unit}")
 }

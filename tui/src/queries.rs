@@ -1,22 +1,25 @@
 //! The queries that the cockpit makes automatically for what is on screen: history and forecasts, the plan for an open
 //! dialog, and the last output of the selected instance. None of them changes the cluster.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_model::access::Act;
 use quorate_model::ids::{NodeId, Revision, ServiceName};
 use quorate_view::incidents::IncidentList;
-use quorate_view::{ClusterView, InstanceView, NodeState, Outlook, OutlookQuery};
+use quorate_view::{ClusterView, InstanceView, NodeState, Outlook, OutlookQuery, ServiceView, Severity};
 
 use crate::app::App;
 use crate::folds::FoldReason;
+use crate::groups::is_background;
 use crate::location::ScreenId;
 use crate::log_lines::LogLine;
 use crate::log_pane::LogPane;
 use crate::loss_text::find_risky_nodes;
 use crate::memory::CockpitMemory;
 use crate::msg::{CockpitRequest, LogRequest, Program};
+use crate::one_host::{is_application, is_one_host, list_members};
 use crate::places::from_view::find_builder;
 use crate::places::{Place, PlaceRow};
 use crate::popup_state::Popup;
@@ -35,7 +38,7 @@ const PLACE_INTERVAL_MS: u64 = 3_000;
 /// Longer, because several nodes send their whole records.
 const INCIDENTS_INTERVAL_MS: u64 = 10_000;
 const LAST_LINES: u32 = 4;
-/// The number of past lines for the pane beside the board.
+/// The number of past lines for the pane beside the board, and for the taller pane of a single host.
 const SIDE_PANE_LINES: u32 = 60;
 /// How long the cursor must rest on an instance before its output is followed.
 const REST_MS: u64 = 300;
@@ -185,8 +188,23 @@ impl App {
 
     /// Returns the instance whose output is shown for a subject: one that fails, the primary, or else the first.
     pub(crate) fn find_logged_instance(&self, subject: &RowSubject) -> Option<&InstanceView> {
-        let instances = self.instances_under(subject);
-        let service = self.find_service(&instances.first()?.service);
+        let mut instances = self.instances_under(subject);
+        let mut service = self.find_service(&instances.first()?.service);
+        if let Some(owner) = service.filter(|it| it.spec.stack.is_some() && self.has_one_host()) {
+            // The owner of a stack writes nothing, so a project shows its worst service, or else its site.
+            let view = self.view.as_deref()?;
+            let rank =
+                |it: &&ServiceView| (Reverse(it.verdict.level), !is_application(it), is_background(it));
+            let member = list_members(view, owner).min_by_key(rank)?;
+            instances = service_instances(view, member.name.as_str()).take(MAX_SUMMED).collect();
+            service = Some(member);
+        }
+        // Caddy reports routine events as errors, such as a scanner's request for a certificate challenge.
+        let is_sound_front =
+            |it: &ServiceView| it.spec.front.is_some() && it.verdict.level < Severity::Warning;
+        if self.is_home() && service.is_some_and(is_sound_front) {
+            return None;
+        }
         let primary = service.and_then(|service| service.primary.as_ref()?.instance.as_ref());
         let is_running = |instance: &InstanceView| instance.observed && instance.pid.is_some();
         // An instance in a crash loop stays chosen while it briefly runs, because it has the output of its last run.
@@ -233,8 +251,17 @@ impl App {
             }
             ScreenId::Node(_) | ScreenId::Service(_) | ScreenId::Raft => {}
             ScreenId::Graphs => query.services.push(self.shown_charts()?.services.first()?.clone()),
+            _ if self.has_one_host() => {}
             _ if query.nodes.is_empty() || self.popups.is_empty() => return None,
             _ => {}
+        }
+        if let Some(view) = self.view.as_deref().filter(|view| is_one_host(view)) {
+            // The status lines of every screen tell the age of the backups.
+            let with_data = view.services.values().filter(|service| !service.declared_data.is_empty());
+            query.services.splice(0..0, with_data.map(|service| service.name.clone()));
+            let mut seen = BTreeSet::new();
+            query.services.retain(|name| seen.insert(name.clone()));
+            query.services.truncate(MAX_ASKED);
         }
         let instances = self.instances_under(&subject);
         query.slots = instances.iter().filter_map(|instance| instance.slot.parse().ok()).collect();
@@ -309,6 +336,7 @@ impl App {
             Some(LiveLog { stream, slot: slot.clone(), line_count: 0, counted_from_ms: self.now_ms });
         Some(CockpitRequest::Logs(LogRequest::Open {
             stream,
+            requests_of: Vec::new(),
             targets: vec![slot],
             tail: SIDE_PANE_LINES,
             follow: true,
@@ -320,7 +348,8 @@ impl App {
             self.is_home() || matches!(self.location.screen, ScreenId::Node(_) | ScreenId::Service(_));
         let instance = self.find_logged_instance(&self.subject_under_cursor()).filter(|_| has_details)?;
         let run = (instance.slot.clone(), instance.pid);
-        let tail = if self.side_pane_width() > 0 { SIDE_PANE_LINES } else { LAST_LINES };
+        let tail =
+            if self.side_pane_width() > 0 || self.has_one_host() { SIDE_PANE_LINES } else { LAST_LINES };
         let is_changed = self.queries.lines_asked_of != run;
         let since = self.now_ms - self.queries.lines_asked_ms;
         let target = run.0.clone();
@@ -328,7 +357,13 @@ impl App {
             let stream = self.next_request_id();
             (self.queries.lines_asked_of, self.queries.lines_asked_ms) = (run, self.now_ms);
             self.queries.coming_lines.open_stream(stream, &target);
-            CockpitRequest::Logs(LogRequest::Open { stream, targets: vec![target], tail, follow: false })
+            CockpitRequest::Logs(LogRequest::Open {
+                stream,
+                requests_of: Vec::new(),
+                targets: vec![target],
+                tail,
+                follow: false,
+            })
         })
     }
 

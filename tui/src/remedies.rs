@@ -5,8 +5,8 @@ use std::cell::RefCell;
 
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::units::WallMs;
-use quorate_status::{Remedy, RemedyInput, RemedySubject, StatusLines, Voice};
-use quorate_view::{ClusterKind, ClusterView};
+use quorate_status::{FittedText, Remedy, RemedyInput, RemedySubject, StatusLines, Voice};
+use quorate_view::{ClusterKind, ClusterView, ProjectReleaseView, ReplicaCounts};
 
 use crate::app::App;
 use crate::commands;
@@ -59,6 +59,18 @@ impl Voice for StatusVoice<'_> {
 
     fn format_clock(&self, at: WallMs) -> String {
         self.app.voice().format_clock(at)
+    }
+
+    fn word_host_loss(&self) -> Option<FittedText> {
+        self.app.fit_host_loss()
+    }
+
+    fn list_uncounted(&self) -> Vec<ReplicaCounts> {
+        self.app.board.unlisted.values().copied().filter(|_| self.app.is_home()).collect()
+    }
+
+    fn describe_fate(&self, release: &ProjectReleaseView) -> &'static str {
+        if release.is_held() { "failed and was not rolled back" } else { release.describe_fate() }
     }
 }
 

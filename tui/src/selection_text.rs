@@ -1,6 +1,7 @@
 //! Describes the selected service, instance, node or fold in full sentences.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use quorate_model::ids::NodeId;
 use quorate_model::spec::ExecutorKind;
@@ -11,15 +12,19 @@ use quorate_status::fates::{forecast_instance, shorten_reasons};
 use quorate_status::rollouts::is_new_version;
 use quorate_status::{TroubleCause, find_titled_slot, name_engine};
 use quorate_view::{
-    DataFate, InstanceState, InstanceView, NodeState, NodeView, PrimaryView, ServiceView, Severity,
+    ClusterView, DataFate, InstanceState, InstanceView, NodeState, NodeView, PrimaryView, ServiceView,
+    Severity, VerdictWord,
 };
 
 use crate::app::App;
 use crate::commands::UiCommand;
 use crate::folds::{FoldReason, GroupEntry, ServiceFold};
+use crate::groups::is_unlisted;
 use crate::loss_text;
+use crate::one_host::is_one_host;
 use crate::queries::MAX_FORECASTS;
 use crate::rows::{CellContext, RowSubject, instances, level_role, nodes};
+use crate::widgets::board_cells::find_bringing_release;
 
 /// The most instances that get a sentence of their own.
 const MAX_DESCRIBED: usize = 4;
@@ -33,9 +38,16 @@ pub(crate) type Sentences = Vec<(String, TextRole)>;
 /// Such as `orders: PostgreSQL at 10.0.0.50, service version 4`.
 pub(crate) fn title_service(service: &ServiceView, subject: &RowSubject, shown: &[&InstanceView]) -> String {
     let name = match (subject, shown) {
-        (RowSubject::Instance(_), [one]) => one.slot.as_str(),
+        (RowSubject::Instance(_), [one])
+            if service.replicas.wanted > 1 || service.spec.stack_owner().is_none() =>
+        {
+            one.slot.as_str()
+        }
         _ => service.name.as_str(),
     };
+    if service.spec.stack.is_some() {
+        return format!("{}: the volumes", service.name.stack_name());
+    }
     let workload = match service.executor {
         ExecutorKind::Process => "process",
         ExecutorKind::Docker | ExecutorKind::Podman => "container",
@@ -44,13 +56,46 @@ pub(crate) fn title_service(service: &ServiceView, subject: &RowSubject, shown: 
     };
     let kind = match &service.spec.database {
         Some(database) => database.kind.to_string(),
-        None if service.exclusive => format!("exclusive {workload}"),
         None => workload.to_owned(),
     };
     let address = service.addresses.first().map(|it| format!(" at {}", it.ip)).unwrap_or_default();
+    // The version of a project's service would be taken for the project's release.
+    if service.spec.stack_owner().is_some() {
+        return format::clean(&format!("{name}: {kind}{address}"));
+    }
     // After the name of a product, a bare version would pass for that product's.
     let noun = if service.spec.database.is_some() { "service version" } else { "version" };
     format::clean(&format!("{name}: {kind}{address}, {noun} {}", service.version))
+}
+
+/// Names a service as the board does below its project.
+fn name_member(service: &ServiceView) -> &str {
+    service.spec.stack_owner().map_or(service.name.as_str(), |owner| service.name.name_within(owner))
+}
+
+/// Names an instance. The only instance of a project's service, or of any service on a single host, needs no number.
+pub(crate) fn name_instance<'a>(view: &'a ClusterView, instance: &'a InstanceView) -> &'a str {
+    let service = view.services.get(&instance.service).filter(|service| {
+        (service.spec.stack_owner().is_some() || is_one_host(view))
+            && service.replicas.wanted <= 1
+            && instances::service_instances(view, service.name.as_str()).nth(1).is_none()
+    });
+    match service {
+        Some(service) if service.spec.stack.is_some() => service.name.stack_name(),
+        Some(service) => name_member(service),
+        None => &instance.slot,
+    }
+}
+
+/// Says what is the matter with a project's service, the longest form first.
+pub(crate) fn word_ailment(service: &ServiceView) -> [String; 3] {
+    let name = name_member(service);
+    let (long, short) = match service.verdict.word {
+        VerdictWord::Failed => ("has failed", "failed"),
+        _ if service.replicas.healthy == 0 => ("is down", "down"),
+        _ => ("is degraded", "degraded"),
+    };
+    [format!("{name} {long}"), format!("{name} {short}"), short.to_owned()]
 }
 
 /// Returns what the operator on call should read first, while the service is in trouble.
@@ -90,7 +135,9 @@ pub(crate) fn describe_instances(
             sentences.extend(describe_last_run(instance, ctx));
         }
     }
-    let primary = service.primary.as_ref().filter(|primary| ctx.certain && primary.waiting.is_none());
+    let is_lone = is_one_host(ctx.view) && service.replicas.wanted <= 1;
+    let primary =
+        service.primary.as_ref().filter(|primary| ctx.certain && primary.waiting.is_none() && !is_lone);
     let holder =
         ordinary.iter().copied().find(|it| primary.is_some_and(|p| p.instance.as_ref() == Some(&it.slot)));
     let placement = match (primary, holder, &ordinary[..]) {
@@ -116,7 +163,10 @@ pub(crate) fn describe_instances(
         sentences
             .push((format!("Press {key} to see why {} needs attention.", service.name), TextRole::Warning));
     }
-    if ctx.certain {
+    if is_one_host(ctx.view) {
+        // While a service is in trouble, its output needs the rows.
+        sentences.extend(app.describe_backup(service).filter(|_| service.verdict.level < Severity::Warning));
+    } else if ctx.certain {
         let at_risk = holder.map_or_else(|| shown.to_vec(), |holder| vec![holder]);
         sentences.extend(forecast_worst_loss(app, &at_risk, ctx));
     }
@@ -210,15 +260,16 @@ fn describe_last_run(instance: &InstanceView, ctx: &CellContext<'_>) -> Sentence
 
 fn describe_notable(app: &App, instance: &InstanceView, ctx: &CellContext<'_>) -> (String, TextRole) {
     let level = instances::alert_level(instance);
+    let name = name_instance(ctx.view, instance);
     if !is_new_version(ctx.view, instance) || instance.node.is_none() {
-        return (format!("{} {}.", instance.slot, describe_condition(app, instance, ctx)), level_role(level));
+        return (format!("{name} {}.", describe_condition(app, instance, ctx)), level_role(level));
     }
+    let version = find_bringing_release(ctx.view, &instance.service)
+        .map_or_else(|| format!("version {}", instance.version), |number| format!("release {number}"));
     let text = format!(
-        "{} is {} on {} in version {}, after {}.",
-        instance.slot,
+        "{name} is {} on {} in {version}, after {}.",
         instances::state_name(instance.state),
         name_node(instance),
-        instance.version,
         format::count_noun(instance.restarts as usize, "restart")
     );
     (
@@ -265,7 +316,12 @@ fn describe_one(primary: Option<&PrimaryView>, instance: &InstanceView, ctx: &Ce
     let start = instance
         .started_at
         .map(|at| format!(" It started at {}{restarts}.", ctx.clock.past_time(at, ctx.view.at)));
-    format!("{} {runs} on {}.{}", instance.slot, name_node(instance), start.unwrap_or_default())
+    let name = name_instance(ctx.view, instance);
+    let start = start.unwrap_or_default();
+    if is_one_host(ctx.view) && ctx.certain {
+        return format!("{name} is running.{start}");
+    }
+    format!("{name} {runs} on {}.{start}", name_node(instance))
 }
 
 /// `others` is the number of the service's instances that were examined and are not among these.
@@ -329,7 +385,9 @@ fn forecast_worst_loss(app: &App, at_risk: &[&InstanceView], ctx: &CellContext<'
 
 /// Returns in full those forecasts of a subject's instances that the panes shorten.
 pub(crate) fn explain_forecasts(app: &App, subject: &RowSubject) -> Sentences {
-    let Some(view) = app.view.as_deref().filter(|view| app.is_certain(view)) else { return Vec::new() };
+    let Some(view) = app.view.as_deref().filter(|view| app.is_certain(view) && !is_one_host(view)) else {
+        return Vec::new();
+    };
     let explain = |instance: &InstanceView| {
         let node = instance.node.as_ref().filter(|node| !loss_text::is_outdated(&app.outlook, node))?;
         let loss = app.outlook.losses.get(node).filter(|loss| !loss.costs_quorum)?;
@@ -341,6 +399,10 @@ pub(crate) fn explain_forecasts(app: &App, subject: &RowSubject) -> Sentences {
 
 /// Says what the death of a node would do to each of its instances.
 pub(crate) fn forecast_node(app: &App, node: &NodeView, ctx: &CellContext<'_>) -> Sentences {
+    if is_one_host(ctx.view) {
+        let (mut texts, role) = app.word_host_loss(ctx.view);
+        return vec![(texts.swap_remove(0), role)];
+    }
     let mut sentences = Vec::new();
     if ctx.certain && node.state < NodeState::Lost {
         sentences = loss_text::describe_loss_briefly(&app.outlook, &node.name, ctx.view);
@@ -367,6 +429,13 @@ pub(crate) fn describe_reservations(node: &NodeView) -> (String, TextRole) {
 
 /// Says where a stack runs, and what happens to it and its data if that node dies.
 fn describe_stack(app: &App, owner: &ServiceView, ctx: &CellContext<'_>) -> Sentences {
+    if is_one_host(ctx.view) && owner.verdict.level == Severity::Ok {
+        // The row of the project has its figures, so the pane below it leaves the room to the log.
+        if app.is_home() && app.side_pane_width() == 0 {
+            return app.describe_backup(owner).into_iter().collect();
+        }
+        return app.describe_project(ctx.view, owner);
+    }
     let shown = app.instances_under(&RowSubject::Service(owner.name.clone()));
     let mut sentences = describe_instances(app, owner, &shown, ctx);
     // The operator knows the stack, and not the helper that holds its data. In trouble, commands need the helper's name.
@@ -380,21 +449,23 @@ fn describe_stack(app: &App, owner: &ServiceView, ctx: &CellContext<'_>) -> Sent
 
 /// Returns the title of a fold and what it holds.
 pub(crate) fn describe_fold(app: &App, fold: &ServiceFold, ctx: &CellContext<'_>) -> (String, Sentences) {
-    let services = format::count_noun(fold.services.len(), "service");
+    let is_counted = |service: &&Arc<ServiceView>| !(app.is_home() && is_unlisted(service));
+    let services = format::count_noun(fold.services.iter().filter(is_counted).count(), "service");
     let priorities: Vec<String> =
         fold.priorities.iter().rev().map(|(priority, count)| format!("{count} {priority}")).collect();
-    let mut sentences = vec![(
-        format!(
-            "{} of {} instances are healthy. Services: {}.",
-            fold.healthy,
-            fold.wanted,
-            priorities.join(", ")
-        ),
-        TextRole::Base,
-    )];
+    let (healthy, wanted) =
+        if app.is_home() { fold.count_listed_instances() } else { (fold.healthy, fold.wanted) };
+    let by_priority =
+        if is_one_host(ctx.view) { String::new() } else { format!(" Services: {}.", priorities.join(", ")) };
+    let mut sentences =
+        vec![(format!("{healthy} of {wanted} instances are healthy.{by_priority}"), TextRole::Base)];
     let (title, verb) = match &fold.reason {
         FoldReason::Group(GroupEntry { name, owner: Some(owner), .. }) => {
-            return (format!("stack {name}: {services}"), describe_stack(app, owner, ctx));
+            let ailing = fold.find_ailing_member().filter(|_| ctx.certain);
+            let ailment =
+                ailing.map(|it| (format!("{}.", word_ailment(it)[0]), level_role(it.verdict.level)));
+            let sentences = ailment.into_iter().chain(describe_stack(app, owner, ctx)).collect();
+            return (format!("stack {name}: {services}"), sentences);
         }
         FoldReason::Group(GroupEntry { name, is_open, .. }) => {
             (format!("group {name}: {services}"), if *is_open { "fold" } else { "list" })

@@ -1,6 +1,7 @@
 //! The state of a table: filter, order, selection, marks and sorted rows. The rows are rebuilt when the view or the
 //! filter changes, never during drawing.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use crate::board_facts::is_site;
 use crate::filter::Filter;
 use crate::folds::{FoldReason, MAX_UNFOLDED, MIN_FOLDED_TROUBLE, ServiceFold, fold_by_cause, group_id};
 use crate::groups::{gather_groups, is_background};
+use crate::one_host::{is_application, is_one_host};
 use crate::places::from_view::find_builder;
 use crate::places::{Place, PlaceRow};
 use crate::rows::{self, CellContext, RowKind, SortKey, TableRow};
@@ -273,6 +275,8 @@ impl TableModel {
             TableId::Board => MAX_UNFOLDED,
             _ => usize::MAX,
         };
+        // One host has no rows of forecasts, which leaves room for more services.
+        let most_open = if is_one_host(view) { most_open.max(MAX_OPEN_IN_TROUBLE) } else { most_open };
         let is_few = view.services.values().filter(|it| !it.is_helper()).count() <= most_open;
         let is_pinned = |service: &ServiceView| {
             self.urgent.contains(&service.name)
@@ -315,6 +319,14 @@ impl TableModel {
             rows.retain(
                 |row| matches!(row, TableRow::Countdown(it) if rows::countdowns::is_news(it, ctx.view)),
             );
+        }
+        if self.id == TableId::Board && is_one_host(ctx.view) {
+            // No priority is shown on one host, so the sites come first among the services that are equally well.
+            is_plain_list = false;
+            rows.sort_by_key(|row| {
+                row.board_service()
+                    .map(|it| (Reverse(it.verdict.level.max(Severity::Notice)), !is_application(it)))
+            });
         }
         if !self.urgent.is_empty() {
             rows.sort_by_cached_key(|row| {

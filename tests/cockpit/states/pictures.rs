@@ -51,7 +51,7 @@ impl CockpitPicture {
         // On a tall screen, the picture of a split has an empty row above it.
         let body = if self.row(5).is_empty() { self.row(6) } else { self.row(5) };
         let rules = [
-            (self.row(1).starts_with(" 1 home") && self.row(1).ends_with("0 jobs"), "the tabs are on row 1"),
+            (self.row(1).contains("home") && self.row(1).ends_with("jobs"), "the tabs are on row 1"),
             (self.has_status(word), "row 2 begins with the expected word"),
             (!status[1].is_empty() && !status.into_iter().any(is_rule), "the status has rows 2 to 4"),
             // The cockpit marks every line that it cuts.

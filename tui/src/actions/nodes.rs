@@ -89,10 +89,7 @@ pub(crate) fn ask_cordon(app: &mut App, on: bool, by: Chord) {
     let closes_all =
         on && app.view.as_ref().is_some_and(|view| !view.nodes.values().any(|node| is_open(node)));
     let stall = closes_all.then(|| {
-        (
-            "no node takes new instances then, so a deploy starts nothing until you uncordon".to_owned(),
-            TextRole::Warning,
-        )
+        ("deploys fail until you uncordon: no node takes new instances".to_owned(), TextRole::Warning)
     });
     let mut dialog = Dialog::new(title, Confirmation::PressY, by, actions)
         .with_section("", moves.into_iter().chain(effect).chain(stall).collect());

@@ -45,7 +45,7 @@ pub(crate) fn pick_version(app: &mut App, by: Chord) {
 
 pub(crate) fn ask_project_rollback(app: &mut App, project: &ServiceName, by: Chord) {
     let name = project.stack_name();
-    let what = format!("take back the last deploy of the whole project {name}");
+    let what = format!("roll back the last deploy of the whole project {name}");
     let action = command_action(what, Command::RollBack { service: project.clone(), to: None });
     let mut dialog = Dialog::new(format!("ROLL BACK {name}"), Confirmation::PressY, by, vec![action]);
     dialog.name_to_type = name.to_owned();

@@ -2,6 +2,7 @@
 
 use quorate_paint::placement::{dock_box, place_box, text_box_width};
 use quorate_paint::theme::TextRole;
+use quorate_state::command::Command;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
@@ -85,12 +86,21 @@ fn dialog_lines(app: &App, dialog: &Dialog, width: usize) -> Vec<Line<'static>> 
     lines
 }
 
+/// True for a cordon that moves nothing. "Nothing to do" would call it harmless, although it refuses later deploys.
+fn is_plan_misleading(dialog: &Dialog) -> bool {
+    let is_cordon = |action: &ConfirmedAction| matches!(action, ConfirmedAction::Command { command, .. } if matches!(**command, Command::Cordon { on: true, .. }));
+    matches!(&dialog.plan, Some(Ok(plan)) if plan.lines.is_empty()) && dialog.actions.iter().any(is_cordon)
+}
+
 fn section_lines(app: &App, dialog: &Dialog, width: usize) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     let mut later_steps = Vec::new();
     for (heading, items) in &dialog.sections {
         push_labelled(&mut lines, app, width, heading, items);
-        if heading == "WILL BE DONE" && (dialog.plan.is_some() || dialog.plan_request(0).is_some()) {
+        if heading == "WILL BE DONE"
+            && !is_plan_misleading(dialog)
+            && (dialog.plan.is_some() || dialog.plan_request(0).is_some())
+        {
             let plan = editor::plan_lines(dialog.plan.as_ref(), &app.theme);
             // A long plan would push the other sections off the screen, so its routine steps follow at the end.
             let (steps, mut summary): (Vec<_>, Vec<_>) =

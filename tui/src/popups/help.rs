@@ -1,4 +1,4 @@
-//! The help popup. Its first page has the main keys, the screens and the signs. The second lists all commands of the
+//! The help popup. Its first page has the keys for the selection, the screens and the signs. The second lists all commands of the
 //! registry by topic, and those that do not apply to the selection are dim.
 
 use quorate_paint::chord::{Chord, scroll_by_key};
@@ -67,55 +67,123 @@ const OVERVIEW_WIDTH: u16 = 80;
 /// The width of each of the two columns of the first page.
 const OVERVIEW_COLUMN: usize = 38;
 
-const MAIN_KEYS: [(UiCommand, &str); 16] = [
+/// The first page has so many keys, which fill it on a screen of 24 rows.
+const MAX_MAIN_KEYS: usize = 16;
+
+/// Keys with their words, the most important first.
+type KeyList = &'static [(UiCommand, &'static str)];
+
+const FIRST_KEYS: KeyList = &[
     (UiCommand::Actions, "actions for the selection"),
     (UiCommand::Back, "back; the arrows move"),
     (UiCommand::Why, "why it runs or waits"),
+];
+const SERVICE_KEYS: KeyList = &[
     (UiCommand::ShowLogs, "follow its log"),
-    (UiCommand::Alerts, "what needs attention"),
-    (UiCommand::Incidents, "past incidents"),
-    (UiCommand::Graphs, "graphs of the last week"),
-    (UiCommand::Rollback, "releases; go back to one"),
-    (UiCommand::Backups, "backups; restore one"),
+    (UiCommand::Restart, "restart it"),
+    (UiCommand::Stop, "stop it"),
+    (UiCommand::Shell, "open a shell in it"),
+    (UiCommand::Migrate, "move it to another node"),
+    (UiCommand::Rollback, "releases; roll back"),
     (UiCommand::BackUp, "back up now"),
-    (UiCommand::Silence, "silence its alerts"),
+];
+const NODE_KEYS: KeyList = &[
+    (UiCommand::Drain, "move everything off it"),
+    (UiCommand::Cordon, "place nothing new on it"),
+    (UiCommand::Uncordon, "end a cordon or a drain"),
+    (UiCommand::Fence, "power it off"),
+    (UiCommand::WhatIf, "what follows if it dies"),
+];
+const JOB_KEYS: KeyList = &[
+    (UiCommand::ShowLogs, "follow its log"),
+    (UiCommand::RunJob, "run it now"),
+    (UiCommand::PauseJob, "pause its schedule"),
+    (UiCommand::CancelRun, "cancel its run"),
+];
+const GENERAL_KEYS: KeyList = &[
+    (UiCommand::Alerts, "what needs attention"),
+    (UiCommand::Graphs, "graphs of the last week"),
     (UiCommand::Deploy, "deploy a service"),
+    (UiCommand::Backups, "backups; restore one"),
+    (UiCommand::Incidents, "past incidents"),
+    (UiCommand::Silence, "silence its alerts"),
     (UiCommand::Filter, "filter the list"),
     (UiCommand::PastBack, "go back in time"),
-    (UiCommand::Palette, "type a command or a list"),
-    (UiCommand::Leave, "leave"),
 ];
+const LAST_KEYS: KeyList = &[(UiCommand::Palette, "type a command or a list"), (UiCommand::Leave, "leave")];
+
+/// Lists the keys of the first page: those of the selection, and then the general ones that have room.
+fn list_main_keys(app: &App, help: &Help) -> Vec<(UiCommand, &'static str)> {
+    let is_one_host = app.has_one_host();
+    let of_selection = match help.context {
+        context if context & JOB != 0 => JOB_KEYS,
+        context if context & (SERVICE | INSTANCE | commands::GROUP) != 0 => SERVICE_KEYS,
+        context if context & NODE != 0 && !is_one_host => NODE_KEYS,
+        _ => &[],
+    };
+    let applies = |(cmd, _): &(UiCommand, &str)| {
+        commands::entry_of(*cmd).none_of & help.context & SIM == 0
+            && app.explain_missing_right(cmd.required_act()).is_none()
+            && !(is_one_host && *cmd == UiCommand::Migrate)
+    };
+    let keys = [FIRST_KEYS, of_selection, GENERAL_KEYS].into_iter().flatten().copied().filter(applies);
+    keys.take(MAX_MAIN_KEYS - LAST_KEYS.len()).chain(LAST_KEYS.iter().copied()).collect()
+}
+
+/// The first page in a log has the log's own keys, because some of them mean something else on other screens.
+fn log_key_lines(app: &App, help: &Help) -> Vec<Line<'static>> {
+    let of_log = ALL.iter().filter(|entry| entry.any_of == LOG && entry.is_available_in(help.context));
+    let keys = of_log.map(|entry| (entry.cmd, entry.help)).chain([
+        (UiCommand::Top, "go to the oldest line; the arrows scroll"),
+        (UiCommand::Bottom, "go to the newest line"),
+        (UiCommand::Back, "return to the previous screen"),
+    ]);
+    let room = usize::from(OVERVIEW_WIDTH.min(app.size.0)).saturating_sub(11).max(1);
+    let mut out = vec![heading_line(app, "KEYS OF THE LOG")];
+    for (cmd, words) in keys {
+        let mut key = app.keymap.name_key(cmd);
+        for text in format::wrap_text(words, room) {
+            out.push(Line::from(vec![
+                Span::styled(format!("{:<6} ", std::mem::take(&mut key)), app.theme.style_for(TextRole::Key)),
+                Span::styled(text, app.theme.style_for(TextRole::Base)),
+            ]));
+        }
+    }
+    out
+}
 
 fn help_lines(app: &App, help: &Help) -> Vec<Line<'static>> {
-    if help.lists_all { full_list_lines(app, help) } else { overview_lines(app, help) }
+    if help.lists_all {
+        full_list_lines(app, help)
+    } else if help.context & LOG != 0 {
+        log_key_lines(app, help)
+    } else {
+        overview_lines(app, help)
+    }
 }
 
 fn overview_lines(app: &App, help: &Help) -> Vec<Line<'static>> {
     let key_of = |cmd| app.keymap.name_key(cmd);
     let mut out = vec![heading_line(app, "KEYS")];
-    let keys = MAIN_KEYS.into_iter().filter(|(cmd, _)| {
-        commands::entry_of(*cmd).none_of & help.context & SIM == 0
-            && app.explain_missing_right(cmd.required_act()).is_none()
-    });
-    out.extend(column_lines(
-        app,
-        2,
-        7,
-        keys.map(|(cmd, words)| (key_of(cmd), TextRole::Key, words)).collect(),
-    ));
+    let keys = list_main_keys(app, help).into_iter().map(|(cmd, words)| (key_of(cmd), TextRole::Key, words));
+    out.extend(column_lines(app, 2, 7, keys.collect()));
     // With 24 rows, the page fits only without empty lines.
     let gap = || (app.size.1 >= 26).then(Line::default);
     out.extend(gap());
     out.push(heading_line(app, "SCREENS"));
+    let is_of_cluster = |cmd| matches!(cmd, UiCommand::Links | UiCommand::Fencing | UiCommand::Raft);
     let screens = ALL[..=UiCommand::Jobs as usize].iter();
+    let screens = screens.filter(|entry| !(app.has_one_host() && is_of_cluster(entry.cmd)));
     let screens = screens.map(|entry| (key_of(entry.cmd), TextRole::Key, entry.typed_name()));
     out.extend(column_lines(app, 5, 2, screens.collect()));
     out.extend(gap());
     out.push(heading_line(app, "SIGNS"));
     let g = app.theme.glyphs;
-    let signs = [
+    let mut signs = vec![
         (format!("{} {}", g.ok, g.notice), TextRole::Ok, "healthy; worth noting"),
         (format!("{} {}", g.warning, g.critical), TextRole::Warning, "waiting or degraded; down"),
+    ];
+    let of_cluster = [
         (format!("{} {}", g.leader, g.voter), TextRole::Ok, "the leader; another voter"),
         (format!("{} {}", g.lost, g.non_voter), TextRole::Title, "a lost node; one without a vote"),
         (format!("{0}{0}{1}{2}", g.voter, g.separator, g.lost), TextRole::Title, "a quorum reaches the bar"),
@@ -127,9 +195,16 @@ fn overview_lines(app: &App, help: &Help) -> Vec<Line<'static>> {
         ("+".to_owned(), TextRole::Title, "several services in one row"),
         ("(a/0)".to_owned(), TextRole::Title, "ran on this lost node"),
         (g.left_arrow.to_owned(), TextRole::Title, "just came from a lost node"),
-        (format!("{} ~", g.steady), TextRole::Title, "last hour: well; planned work"),
     ];
-    out.extend(column_lines(app, 2, 7, signs.into()));
+    if app.has_one_host() {
+        signs.push((format!("{} {}", g.closed, g.opened), TextRole::Accent, "a project, closed or open"));
+        signs.push(("#41".to_owned(), TextRole::Title, "the number of a release"));
+        signs.push(("2/3".to_owned(), TextRole::Title, "healthy of wanted instances"));
+    } else {
+        signs.extend(of_cluster);
+    }
+    signs.push((format!("{} ~", g.steady), TextRole::Title, "last hour: well; planned work"));
+    out.extend(column_lines(app, 2, 7, signs));
     out
 }
 

@@ -245,7 +245,7 @@ fn describe_wait(app: &App, subject: &RowSubject) -> Option<String> {
 fn popup_title(app: &App, subject: &RowSubject) -> String {
     match subject {
         RowSubject::Node(node) => format!("WHY node {node}"),
-        RowSubject::Service(service) | RowSubject::Job(service, _) => format!("WHY {service}"),
+        RowSubject::Service(service) | RowSubject::Job(service, _) => format!("WHY {}", service.stack_name()),
         RowSubject::Instance(key) => {
             app.find_instance(key).map_or_else(|| "WHY".into(), |i| format!("WHY {}", i.slot))
         }

@@ -34,6 +34,8 @@ const TALL_HEIGHT: u16 = 30;
 const MIN_SERVICE_ROWS: u16 = 3;
 /// The most rows for the selection with its charts.
 const MAX_CHARTED_ROWS: u16 = 27;
+/// The rows of output that a single host shows before it spends any on gaps.
+const LOG_ROWS: u16 = 6;
 const MAX_SWITCHOVERS: usize = 3;
 /// The most rows for the nodes' cpu and memory together, on a calm screen and in an incident.
 const MAX_GRAPH_ROWS: u16 = 9;
@@ -106,7 +108,9 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         allot_rows(app, &requests, rest.height).iter().filter(|(_, height)| *height > 0).count() as u16;
     let least: u16 = requests.iter().map(|(_, rows)| rows.least).sum();
     // An empty row precedes each pane if that leaves every pane more than its minimum.
-    let gap = u16::from(app.size.1 >= TALL_HEIGHT && least + 3 * shown <= rest.height);
+    // On one host, the log below the charts gets those rows first.
+    let wanted_spare = 3 * shown + if app.board.is_one_host && side.is_empty() { LOG_ROWS } else { 0 };
+    let gap = u16::from(app.size.1 >= TALL_HEIGHT && least + wanted_spare <= rest.height);
     for (pane, height) in allot_rows(app, &requests, rest.height - gap * shown) {
         let here;
         (here, rest) = split_top(split_top(rest, gap.min(height)).1, height);
@@ -209,6 +213,11 @@ fn request_rows(
         false if decision.is_some() || app.has_outage => PaneRows { least: 3, most: 6 },
         false => PaneRows { least: 4, most: 5 },
     };
+    // On one host the selection has the log of the application, and takes the rows that two changes leave.
+    let is_log_wanted =
+        app.board.is_one_host && has_selection && app.side_pane_width() == 0 && app.is_on_board();
+    let selection =
+        if is_log_wanted && !is_busy { PaneRows { most: app.size.1, ..selection } } else { selection };
     let row_height = table::row_height(RowKind::Countdowns, width);
     let countdowns = if app.has_outage { app.count_rows(TableId::Countdowns) } else { 0 };
     let running = app.count_rows(TableId::Running) + app.board.switching.len().min(MAX_SWITCHOVERS) as u16;

@@ -39,7 +39,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         );
     }
     let beside = link_matrix::matrix_width(view).max(area.width / 3).min(area.width - MIN_CARD_WIDTH);
-    let (cards, side) = split_left(area, area.width - if beside < 40 { 0 } else { beside }, 1);
+    let has_links = beside >= 40 && !app.has_one_host();
+    let (cards, side) = split_left(area, area.width - if has_links { beside } else { 0 }, 1);
     let title = format!("[2] NODES, {}", graph::describe_span(&app.outlook));
     let mut rest = canvas.draw_rule(cards, &title, &table::describe_table(model, ctx), true);
 
@@ -48,6 +49,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     let troubled = listed().filter(|node| nodes::alert_level(node) > Severity::Ok).count() as u16;
     let extra = TROUBLE_HEIGHT.min((rest.height - count * MIN_CARD_HEIGHT) / troubled.max(1));
     let height = ((rest.height - troubled * extra) / count).min(MAX_CARD_HEIGHT);
+    // The graphs of the only host have the room that a short explanation leaves.
+    let height = if app.has_one_host() { height.max(rest.height * 2 / 3) } else { height };
     for (at, node) in listed().enumerate() {
         let level = nodes::alert_level(node);
         let (card, below) = split_top(rest, height + if level > Severity::Ok { extra } else { 0 });
@@ -88,15 +91,15 @@ fn draw_card(canvas: &mut Canvas<'_>, area: Rect, app: &App, node: &NodeView, ct
     let graphs =
         [LoadKind::Cpu, LoadKind::Memory, LoadKind::Network].map(|kind| app.graph_load(kind, &[node]));
     graph::draw_labelled(canvas, bars, &graphs);
-    let mut spans =
-        vec![canvas.styled_span(format::count_noun(node.instances as usize, "instance"), TextRole::Dim)];
-    for instance in app
-        .board
-        .keys_on(&node.name)
-        .take(usize::from(area.width / 5))
-        .filter_map(|key| app.find_instance(key))
-        .filter(|instance| !is_quiet_helper(instance, ctx.view))
-    {
+    let listed = || {
+        let instances = app.board.keys_on(&node.name).filter_map(|key| app.find_instance(key));
+        instances.filter(|instance| !is_quiet_helper(instance, ctx.view))
+    };
+    // A few instances are all named, so their count must not include the helpers.
+    let most = usize::from(area.width / 5);
+    let count = if node.instances as usize <= most { listed().count() } else { node.instances as usize };
+    let mut spans = vec![canvas.styled_span(format::count_noun(count, "instance"), TextRole::Dim)];
+    for instance in listed().take(most) {
         let (text, role) = board_cells::instance_label(&instance.slot, " ", instance, ctx);
         if spans.iter().map(Span::width).sum::<usize>() + text.len() + 4 > usize::from(area.width) {
             spans.push(canvas.styled_span(format!(" {}", canvas.glyphs().cut), TextRole::Dim));

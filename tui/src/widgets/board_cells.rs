@@ -1,14 +1,14 @@
 //! Words the cells in a service's row of the board: its instances with their signs, its data and standby copies, an
 //! instance that is moving in, and what ran on a lost node.
 
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, ServiceName, Version};
 use quorate_paint::format;
 use quorate_paint::format::first_fitting;
 use quorate_paint::theme::TextRole;
 use quorate_status::rollouts::is_new_version;
 use quorate_view::{
-    DataView, Health, InstanceState, InstanceView, MigrationPhase, PrimaryPhase, ServiceView, Severity,
-    VerdictWord,
+    ClusterView, DataView, Health, InstanceState, InstanceView, MigrationPhase, PrimaryPhase, ServiceView,
+    Severity, VerdictWord,
 };
 
 use crate::app::App;
@@ -16,6 +16,7 @@ use crate::board::BoardCell;
 use crate::loss_text;
 use crate::popup_state::dialog::BoardMove;
 use crate::rows::{CellContext, TableRow, instances, level_glyph, level_role, nodes, operations};
+use crate::selection_text::word_ailment;
 use crate::table_model::TableId;
 
 /// The most slots of a service whose data are examined.
@@ -51,6 +52,17 @@ fn measure_labels(labels: &[CellLabel]) -> usize {
     labels.iter().map(|label| label.width() + 1).sum::<usize>().saturating_sub(1)
 }
 
+/// Returns the number of the release that is bringing a service's new version, if a release does.
+pub(crate) fn find_bringing_release(view: &ClusterView, service: &ServiceName) -> Option<u64> {
+    let release = view.find_release_of(service)?;
+    (release.failure.is_none() || release.is_held()).then_some(release.number)
+}
+
+/// Labels a new version by its release, because a second number beside that would pass for another release.
+fn label_version(view: &ClusterView, service: &ServiceName, version: Version) -> String {
+    find_bringing_release(view, service).map_or_else(|| format!("v{version}"), |number| format!("#{number}"))
+}
+
 /// Returns an instance's name after a glyph unless it is healthy, and with its version if a rollout has just brought
 /// that. `gap` separates the glyph from the name.
 pub(crate) fn instance_label(
@@ -60,7 +72,11 @@ pub(crate) fn instance_label(
     ctx: &CellContext<'_>,
 ) -> (String, TextRole) {
     let is_new = is_new_version(ctx.view, instance);
-    let name = if is_new { format!("{name} v{}", instance.version) } else { name.to_owned() };
+    let name = if is_new {
+        format!("{name} {}", label_version(ctx.view, &instance.service, instance.version))
+    } else {
+        name.to_owned()
+    };
     match instances::alert_level(instance) {
         Severity::Ok if is_new && instance.restarts > 0 => {
             (format!("{}{gap}{name}", ctx.glyphs.warning), TextRole::Warning)
@@ -93,6 +109,8 @@ pub(crate) struct RowCells<'a> {
     stranded: Vec<(&'a str, &'a NodeId)>,
     /// True in the row of a stack of which some service runs. Otherwise the stack's owner only holds its data.
     pub is_running_stack: bool,
+    /// In the row of a stack, the service that is in trouble. The stack's cell then tells of that service.
+    pub ailing: Option<&'a ServiceView>,
     /// The cell under the cursor names its instances, so that each can be selected.
     pub cursor_column: Option<usize>,
 }
@@ -118,7 +136,17 @@ impl<'a> RowCells<'a> {
                 stranded.extend(found.map(|instance| (instance.slot.as_str(), node)));
             }
         }
-        RowCells { app, ctx, service, moving, data, stranded, is_running_stack: false, cursor_column: None }
+        RowCells {
+            app,
+            ctx,
+            service,
+            moving,
+            data,
+            stranded,
+            is_running_stack: false,
+            ailing: None,
+            cursor_column: None,
+        }
     }
 
     /// Returns the labels of a cell. Those of its instances come first, in the order of the cell's keys. Never empty.
@@ -205,6 +233,14 @@ impl<'a> RowCells<'a> {
 
     /// Labels the only instance of a cell by its role or its state, since the row has its name.
     fn word_instance(&self, instance: &InstanceView, room: usize) -> Option<CellLabel> {
+        if let Some(member) = self.ailing.filter(|_| instances::alert_level(instance) == Severity::Ok) {
+            let signs = self.list_signs(instance, self.find_newest_data(instance).is_some());
+            let signs = if signs.is_empty() { signs } else { signs + " " };
+            let texts = word_ailment(member);
+            let text =
+                first_fitting(&texts, room.saturating_sub(format::text_width(&signs)) as u16).to_owned();
+            return Some(CellLabel { signs, text, role: level_role(member.verdict.level) });
+        }
         if self.name_helper().is_some() && !self.is_running_stack {
             return None;
         }
@@ -216,7 +252,7 @@ impl<'a> RowCells<'a> {
             _ if instance.finished.as_ref().is_some_and(|finished| finished.well) => ("finished", "done"),
             InstanceState::Running if instance.pause_reason.is_some() => ("paused", "paused"),
             InstanceState::Running if instance.health == Health::Unhealthy => ("unhealthy", "failing"),
-            InstanceState::Running if is_primary(self.service, instance) => ("primary", "up"),
+            InstanceState::Running if self.is_marked_primary(instance) => ("primary", "up"),
             InstanceState::Running if is_replica => ("replica", "up"),
             InstanceState::Running => ("running", "up"),
             state => (instances::state_name(state), instances::state_name(state)),
@@ -238,7 +274,10 @@ impl<'a> RowCells<'a> {
     /// Names the instance of a helper by what it holds.
     fn name_helper(&self) -> Option<&'static str> {
         let spec = &self.service.spec;
-        spec.stack.as_ref().map(|_| "data").or(spec.origin.address_of.as_ref().map(|_| "IP"))
+        spec.stack
+            .as_ref()
+            .map(|_| if self.app.board.is_one_host { "only the volumes" } else { "data" })
+            .or(spec.origin.address_of.as_ref().map(|_| "IP"))
     }
 
     /// `name` stands for the instance, and `gap` separates the signs from it.
@@ -284,13 +323,19 @@ impl<'a> RowCells<'a> {
         self.data.iter().copied().find(|data| data.instance == instance.slot && data.node == instance.node)
     }
 
+    /// True for a primary, unless it is the only instance on the only host.
+    fn is_marked_primary(&self, instance: &InstanceView) -> bool {
+        is_primary(self.service, instance)
+            && !(self.app.board.is_one_host && self.service.replicas.wanted <= 1)
+    }
+
     fn list_signs(&self, instance: &InstanceView, has_newest_data: bool) -> String {
         let glyphs = self.ctx.glyphs;
         let has_address = self.service.addresses.iter().any(|address| address.node == instance.node);
         let signs = [
-            (is_primary(self.service, instance), glyphs.primary),
+            (self.is_marked_primary(instance), glyphs.primary),
             (has_address, glyphs.address),
-            (has_newest_data, glyphs.newest_data),
+            (has_newest_data && !self.app.board.is_one_host, glyphs.newest_data),
         ];
         signs.into_iter().filter(|(applies, _)| *applies).map(|(_, sign)| sign).collect()
     }
@@ -337,7 +382,13 @@ impl<'a> RowCells<'a> {
         }
         let level = if new.iter().any(|it| it.restarts > 0) { level.max(Severity::Warning) } else { level };
         CellLabel::new(
-            format!("{} {}/{} v{}", level_glyph(level, glyphs), new.len(), cell.count, service.version),
+            format!(
+                "{} {}/{} {}",
+                level_glyph(level, glyphs),
+                new.len(),
+                cell.count,
+                label_version(self.ctx.view, &service.name, service.version)
+            ),
             if level > Severity::Notice { level_role(level) } else { TextRole::Accent },
         )
     }

@@ -75,14 +75,20 @@ impl RowFigures<'_> {
         let day = minute.and_then(|_| app.day_of_row(self.row)).unwrap_or_default();
         let is_in_stack =
             self.row.board_service().is_some_and(|service| service.spec.stack_owner().is_some());
+        let project = match self.row {
+            TableRow::Service(service) => service.group.as_ref(),
+            TableRow::Fold(fold) => fold.group().map(|group| &group.name),
+            _ => None,
+        };
+        let newer = project.and_then(|project| self.ctx.view.find_project_release(project));
         for (fact, mut area) in list_areas(&app.board, row) {
             let (texts, role) = match (fact, minute) {
                 (BoardFact::Release, _) => match &self.state {
                     Some((word, role)) if word.width() <= usize::from(area.width) => {
                         (vec![word.clone()], *role)
                     }
-                    _ if self.is_member && morning.is_of_project => continue,
-                    _ => (morning.word_release(now), TextRole::Base),
+                    _ if self.is_member && (morning.is_of_project || newer.is_some()) => continue,
+                    _ => morning.label_release(newer, now),
                 },
                 (BoardFact::Backup, _) if self.is_member && is_in_stack => continue,
                 (BoardFact::Backup, _) => morning.word_backup(now),

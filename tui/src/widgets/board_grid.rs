@@ -12,7 +12,7 @@ use ratatui::layout::Rect;
 use ratatui::text::Line;
 
 use crate::app::App;
-use crate::board::BoardColumn;
+use crate::board::{BoardColumn, PRIORITY_WIDTH};
 use crate::canvas::{Canvas, ClickTarget};
 use crate::folds::{FoldReason, GroupEntry, ServiceFold};
 use crate::location::BoardCursor;
@@ -68,11 +68,19 @@ impl BoardGrid<'_> {
 
     pub fn draw(&self, canvas: &mut Canvas<'_>, area: Rect) {
         let app = self.app;
-        let title = app.board.opened.last().map_or_else(
-            || "WHERE IT RUNS".to_owned(),
-            |group| format!("WHERE IT RUNS in {} (esc: back)", group.title),
-        );
-        let inner = canvas.draw_rule(area, &title, &describe_table(self.table, self.ctx), app.is_on_board());
+        let title = match app.board.opened.last() {
+            Some(group) => format!("WHERE IT RUNS in {} (esc: back)", group.title),
+            None if app.board.is_one_host => "THIS SERVER".to_owned(),
+            None => "WHERE IT RUNS".to_owned(),
+        };
+        // Above a few rows that are all visible, the position would be taken for a count of healthy services.
+        let is_plain = app.board.is_one_host
+            && self.table.rows.len() <= usize::from(area.height.saturating_sub(self.head_height()))
+            && self.table.filter.is_empty()
+            && self.table.sort.is_none()
+            && self.table.marked.is_empty();
+        let position = if is_plain { String::new() } else { describe_table(self.table, self.ctx) };
+        let inner = canvas.draw_rule(area, &title, &position, app.is_on_board());
         let (head, body) = split_top(inner, self.head().height());
         let visible = self.table.visible_rows(usize::from(body.height));
         let is_in_rows = app.is_on_board() && !app.board.cursor.is_on_node;
@@ -126,7 +134,11 @@ impl BoardGrid<'_> {
     fn draw_title(&self, canvas: &mut Canvas<'_>, row: Rect, at: usize, title: RowTitle<'_>) -> Rect {
         let board = &self.app.board;
         let cut = canvas.glyphs().cut;
-        let priority = services::short_priority(title.priority);
+        let priority = if board.is_one_host {
+            String::new()
+        } else {
+            pad_text(services::short_priority(title.priority), PRIORITY_WIDTH, false, cut)
+        };
         let counts = [format!("{}/{}", title.healthy, title.wanted), title.healthy.to_string()];
         let count = pad_text(format::first_fitting(&counts, board.count_width), board.count_width, true, cut);
         let spans = vec![
@@ -134,7 +146,7 @@ impl BoardGrid<'_> {
                 format!(" {} {} ", title.sign, pad_text(&title.label, board.name_width, false, cut)),
                 title.role,
             ),
-            canvas.styled_span(format!("{priority:<5}"), TextRole::for_priority(title.priority)),
+            canvas.styled_span(priority, TextRole::for_priority(title.priority)),
             canvas.styled_span(
                 count,
                 if title.healthy < title.wanted { TextRole::Warning } else { TextRole::Dim },
@@ -166,7 +178,13 @@ impl BoardGrid<'_> {
         (at, top): (usize, usize),
         is_current: bool,
     ) {
+        let board = &self.app.board;
         let level = self.find_level(service);
+        let mut state = self.word_state(service);
+        // One host has a column for the state, which a service without an instance there would leave empty.
+        let is_vacant = board.cell_at(&service.name, 0).is_none_or(|cell| cell.count == 0);
+        let own_state = state.take_if(|_| board.is_one_host && is_vacant);
+        state.take_if(|_| board.is_one_host && service.verdict.word == VerdictWord::Down);
         let title = RowTitle {
             sign: self.choose_sign(service.name.as_str(), level),
             label: self.label_service(canvas, service, at),
@@ -178,13 +196,16 @@ impl BoardGrid<'_> {
             priority: service.priority,
             healthy: service.replicas.healthy,
             wanted: service.replicas.wanted,
-            state: self.word_state(service),
+            state,
         };
         let name = self.draw_title(canvas, row, at, title);
-        if is_current && self.app.board.cursor_column().is_none() {
+        if is_current && (board.cursor_column().is_none() || own_state.is_some()) {
             mark_cursor(canvas, name);
         }
-        self.draw_cells(canvas, row, service, (at, top), is_current);
+        match own_state {
+            Some((word, role)) => canvas.draw_text(column_area(board, row, 0), 0, &word, role),
+            None => self.draw_cells(canvas, row, service, (at, top), is_current),
+        }
         if let Some(hour) = self.app.outlook.health.get(&service.name) {
             self.draw_hour(canvas, row, hour);
         }
@@ -231,6 +252,9 @@ impl BoardGrid<'_> {
         let board = &self.app.board;
         let mut cells = RowCells::new(self.app, self.ctx, service, self.moving);
         cells.is_running_stack = matches!(&self.table.rows[at], TableRow::Fold(fold) if fold.healthy > 0);
+        if let TableRow::Fold(fold) = &self.table.rows[at] {
+            cells.ailing = fold.find_ailing_member().filter(|_| self.ctx.certain);
+        }
         cells.cursor_column = board.cursor_column().filter(|_| is_current);
         for (column, BoardColumn { nodes, .. }) in board.columns.iter().enumerate() {
             let mut rest = column_area(board, row, column);
@@ -287,7 +311,7 @@ impl BoardGrid<'_> {
             return None;
         }
         let word = match &service.verdict.word {
-            VerdictWord::Healthy if explain_failed_deploy(self.ctx.view, service).is_some() => "reverted",
+            VerdictWord::Healthy if explain_failed_deploy(self.ctx.view, service).is_some() => "rolled back",
             VerdictWord::Healthy => return None,
             _ if services::is_seen_running(service, self.ctx) => "running",
             word => word.as_str(),
@@ -329,14 +353,15 @@ impl BoardGrid<'_> {
         let of_owner = group.owner.as_ref().map_or(Severity::Ok, |owner| self.find_level(owner));
         let level = group.telling.verdict.level.max(of_owner);
         let room = usize::from(board.name_width.saturating_sub(2));
+        let (healthy, wanted) = fold.count_listed_instances();
         let name = canvas.labels.fit_group(group.name.as_str(), room);
         let title = RowTitle {
             sign: self.choose_sign(&fold.id(), level),
             label: format!("{} {name}", fold.sign(glyphs)),
             role: if level > Severity::Notice { level_role(level) } else { TextRole::Accent },
             priority: fold.highest_priority(),
-            healthy: fold.healthy,
-            wanted: fold.wanted,
+            healthy,
+            wanted,
             state: group
                 .owner
                 .as_ref()

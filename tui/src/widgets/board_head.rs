@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use quorate_paint::format;
 use quorate_paint::format::first_fitting;
-use quorate_paint::graph::{LoadGraph, LoadKind, describe_span};
+use quorate_paint::graph::{LoadGraph, LoadKind, describe_span, share_role};
 use quorate_paint::surface::{split_left, split_top};
 use quorate_paint::theme::TextRole;
 use quorate_view::{NodeState, NodeView, OperationKindView, Severity, ShutdownView};
@@ -13,7 +13,7 @@ use ratatui::text::Line;
 use unicode_width::UnicodeWidthStr;
 
 use crate::app::App;
-use crate::board::{Board, BoardColumn, CELL_GAP, HOUR_WIDTH};
+use crate::board::{Board, BoardColumn, CELL_GAP, HOUR_WIDTH, PRIORITY_WIDTH};
 use crate::canvas::{Canvas, ClickTarget};
 use crate::location::BoardCursor;
 use crate::loss_text;
@@ -36,6 +36,9 @@ const CAPTION_WIDTH: u16 = 15;
 /// The dot before the name of a node, and a space.
 const DOT_WIDTH: usize = 2;
 const NEARLY_FULL_PERCENT: u8 = 90;
+const PRIORITY_TITLE: &str = " priority ";
+/// `cpu 40%  memory 30%`.
+const LABELLED_LOADS_WIDTH: u16 = 19;
 /// A space and `LOST`.
 const CONDITION_WIDTH: usize = 5;
 
@@ -68,6 +71,9 @@ pub(crate) struct BoardHead<'a> {
 
 impl BoardHead<'_> {
     pub fn height(&self) -> u16 {
+        if self.app.board.is_one_host {
+            return 2;
+        }
         let has_line = self.app.size.1 >= RULED_HEIGHT || self.shows_facts();
         self.count_name_rows() + self.graph_rows + u16::from(self.has_spare_rows()) + 1 + u16::from(has_line)
     }
@@ -78,7 +84,13 @@ impl BoardHead<'_> {
 
     /// True if there are figures, and a row for their titles.
     pub fn shows_facts(&self) -> bool {
-        !self.app.board.facts.shown.is_empty() && (self.has_spare_rows() || self.app.size.1 >= RULED_HEIGHT)
+        let board = &self.app.board;
+        // The errors are what trouble costs, so they keep their row of titles on a low screen too.
+        let has_row = board.is_one_host
+            || (board.is_troubled && board.known.has_sites)
+            || self.has_spare_rows()
+            || self.app.size.1 >= RULED_HEIGHT;
+        has_row && !board.facts.shown.is_empty()
     }
 
     /// Names a row of the head, next to the first node.
@@ -125,6 +137,11 @@ impl BoardHead<'_> {
     /// `cursor_row` and `top_row` are the board's selected and first visible rows, which a click on a node keeps.
     pub fn draw(&self, canvas: &mut Canvas<'_>, area: Rect, cursor_row: usize, top_row: usize) {
         let board = &self.app.board;
+        if let Some(node) = self.ctx.view.nodes.values().next().filter(|_| board.is_one_host) {
+            let cursor = BoardCursor { node: Some(node.name.clone()), nth: 0, is_on_node: true };
+            canvas.on_click(split_top(area, 1).0, ClickTarget::Cell { cursor, at: cursor_row, top: top_row });
+            return self.draw_only_host(canvas, area, node);
+        }
         let (names, rest) = split_top(area, self.count_name_rows());
         let (graphs, rest) = split_top(rest, self.graph_rows);
         let (disks, rest) = split_top(rest, u16::from(self.has_spare_rows()));
@@ -143,6 +160,10 @@ impl BoardHead<'_> {
         canvas.draw_text(hour_area(board, losses), 0, "last hour", TextRole::Dim);
         let dashes = canvas.glyphs().horizontal.repeat(usize::from(line.width.saturating_sub(3)));
         canvas.draw_text(line, 0, &format!("  {dashes}"), TextRole::Rule);
+        // The title ends where the priorities do. It is longer than they are, and the names need no title.
+        let before_title =
+            (board.name_width + PRIORITY_WIDTH + 3).saturating_sub(PRIORITY_TITLE.len() as u16 - 1);
+        canvas.draw_text(split_left(line, before_title, 0).1, 0, PRIORITY_TITLE, TextRole::Dim);
         if self.shows_facts() {
             board_figures::draw_titles(canvas, line, self.app);
         }
@@ -159,6 +180,51 @@ impl BoardHead<'_> {
             let cursor = BoardCursor { node: column.nodes.first().cloned(), nth: 0, is_on_node: true };
             let target = ClickTarget::Cell { cursor, at: cursor_row, top: top_row };
             canvas.on_click(column_area(board, area, at), target);
+        }
+    }
+
+    /// Draws the only host in one row, with its load and its disk, and below it the titles of the columns.
+    fn draw_only_host(&self, canvas: &mut Canvas<'_>, area: Rect, node: &NodeView) {
+        let app = self.app;
+        let (row, titles) = split_top(area, 1);
+        let level = nodes::alert_level(node);
+        let name = canvas.labels.fit_node(node.name.as_str(), usize::from(row.width / 3));
+        let (name_area, rest) = split_left(split_left(row, 3, 0).1, name.width() as u16, 3);
+        canvas.draw_text(name_area, 0, &name, TextRole::Title);
+        if app.board.cursor.is_on_node && app.is_on_board() {
+            mark_cursor(
+                canvas,
+                Rect { x: name_area.x - 2.min(name_area.x), width: name_area.width + 2, ..name_area }
+                    .intersection(row),
+            );
+        }
+        let mut spans = Vec::new();
+        if level > Severity::Ok {
+            let glyph = level_glyph(level, canvas.glyphs());
+            spans.push(
+                canvas.styled_span(format!("{glyph} {}   ", self.name_condition(node)[0]), level_role(level)),
+            );
+        }
+        let loads = [("cpu", LoadKind::Cpu), ("memory", LoadKind::Memory)].map(|(label, kind)| {
+            let percent = app.graph_load(kind, &[node]).percent_used();
+            percent.map(|percent| (label, format!("{:<4}", format!("{percent}%")), share_role(percent)))
+        });
+        let disk = find_disk(node, &app.outlook.morning).map(word_disk);
+        let disk = disk.map(|(texts, role)| ("disk", texts[0].clone(), role));
+        for (label, figure, role) in loads.into_iter().chain([disk]).flatten() {
+            spans.push(canvas.styled_span(format!("{label} "), TextRole::Dim));
+            spans.push(
+                canvas.styled_span(figure + "  ", if self.ctx.certain { role } else { TextRole::Inferred }),
+            );
+        }
+        canvas.draw_line(rest, 0, &Line::from(spans));
+        if app.board.known.has_services {
+            let dashes =
+                canvas.glyphs().horizontal.repeat(usize::from(app.board.facts_start().saturating_sub(4)));
+            canvas.draw_text(titles, 0, &format!("   {dashes}"), TextRole::Rule);
+            board_figures::draw_titles(canvas, titles, app);
+            canvas.draw_text(column_area(&app.board, titles, 0), 0, "state", TextRole::Dim);
+            canvas.draw_text(hour_area(&app.board, titles), 0, "last hour", TextRole::Dim);
         }
     }
 
@@ -249,7 +315,7 @@ impl BoardHead<'_> {
         let peak = cpu.iter().map(LoadGraph::peak_percent).max().unwrap_or(0);
         let cpu_top = CPU_SCALES.into_iter().find(|top| *top >= peak).unwrap_or(100);
         if area.height == 1 {
-            self.draw_caption(canvas, area, "cpu, memory");
+            self.draw_caption(canvas, area, "cpu/memory");
             for (at, (cpu, memory)) in cpu.into_iter().zip(&memory).enumerate() {
                 self.draw_both_loads(canvas, area, at, cpu, memory, cpu_top);
             }
@@ -279,16 +345,23 @@ impl BoardHead<'_> {
         top: u64,
     ) {
         let area = column_area(&self.app.board, row, at);
+        let (labels, figures_width) = if area.width >= LABELLED_LOADS_WIDTH {
+            (["cpu ", "  memory "], LABELLED_LOADS_WIDTH)
+        } else {
+            (["", "/"], 7)
+        };
         // A graph of one or two cells shows no trend.
-        let width = Some(area.width.saturating_sub(8).min(20)).filter(|width| *width > 2);
-        let (bars, mut rest) = split_left(area, width.unwrap_or(0), u16::from(width.is_some()));
-        for graph in [&cpu, memory] {
-            let figure;
-            (figure, rest) = split_left(rest, 3, 1);
-            if let Some(percent) = self.find_percent(at, graph) {
-                // Two digits keep the figures apart.
-                canvas.draw_text(figure, 0, &format!("{:>2}%", percent.min(99)), graph.figure_role());
-            }
+        let width = Some(area.width.saturating_sub(figures_width + 1).min(20)).filter(|width| *width > 2);
+        let (bars, rest) = split_left(area, width.unwrap_or(0), u16::from(width.is_some()));
+        if let Some((of_cpu, of_memory)) = self.find_percent(at, &cpu).zip(self.find_percent(at, memory)) {
+            // Two digits keep the figures in their places.
+            let spans = vec![
+                canvas.styled_span(labels[0], TextRole::Dim),
+                canvas.styled_span(format!("{:>2}%", of_cpu.min(99)), cpu.figure_role()),
+                canvas.styled_span(labels[1], TextRole::Dim),
+                canvas.styled_span(format!("{}%", of_memory.min(99)), memory.figure_role()),
+            ];
+            canvas.draw_line(rest, 0, &Line::from(spans));
         }
         cpu.stretch().draw_percent(canvas, bars, top.max(MIN_UNSCALED_TOP));
     }

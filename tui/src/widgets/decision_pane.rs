@@ -4,6 +4,7 @@ use quorate_paint::choice_table;
 use quorate_paint::format;
 use quorate_paint::labels::Labels;
 use quorate_paint::surface::indent_area;
+use quorate_state::plan_report::Question;
 use quorate_status::ChoiceTable;
 use quorate_view::ClusterView;
 use ratatui::layout::Rect;
@@ -21,7 +22,15 @@ pub(crate) struct DecisionPane<'a> {
 impl<'a> DecisionPane<'a> {
     /// Returns `None` if there is nothing to decide, or if the node is too old to say.
     pub fn of(app: &'a App, view: &ClusterView) -> Option<Self> {
-        let table = ChoiceTable::of(app.situation.leading_decision()?, app.view_age_ms(), &app.voice());
+        let decision = app.situation.leading_decision()?;
+        let mut table = ChoiceTable::of(decision, app.view_age_ms(), &app.voice());
+        // A rollout may give the only instance another number, which would read as the second of two.
+        if let Question::FailedRollout { service } = &decision.question
+            && table.service.as_ref() == Some(service)
+            && app.find_service(service).is_some_and(|service| service.replicas.wanted <= 1)
+        {
+            table.comeback_head = format!("{service} runs");
+        }
         Some(DecisionPane {
             labels: app.names.labels(app.theme.glyphs),
             table: table.reword_return(view),

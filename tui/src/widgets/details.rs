@@ -18,6 +18,7 @@ use crate::folds::ServiceFold;
 use crate::log_lines::ShownLine;
 use crate::log_pane::LogPane;
 use crate::morning_text::RowMorning;
+use crate::one_host::is_one_host;
 use crate::queries::MAX_SUMMED;
 use crate::rows::{CellContext, RowSubject, TableRow, level_role, nodes};
 use crate::selection_text::{self, Sentences};
@@ -31,6 +32,8 @@ const STACKED_HEIGHT: u16 = 7;
 /// The height from which there is room for charts above the details.
 pub(crate) const CHARTED_HEIGHT: u16 = 11;
 const HEIGHT_BELOW_CHARTS: u16 = 5;
+/// A rule, three charts of three rows, and the axis.
+const CHARTS_HEIGHT_ON_ONE_HOST: u16 = 11;
 /// What the rule above the charts needs beside its title.
 const SPANS_WIDTH: u16 = 26;
 
@@ -68,7 +71,9 @@ pub(crate) fn draw_with_trends(canvas: &mut Canvas<'_>, area: Rect, app: &App, c
     {
         return draw(canvas, area, app, ctx);
     }
-    let (charts, text) = split_bottom(area, if has_details { HEIGHT_BELOW_CHARTS } else { 0 });
+    // On one host, the rows that the charts can spare go to the log.
+    let spare = if app.has_one_host() { area.height.saturating_sub(CHARTS_HEIGHT_ON_ONE_HOST) } else { 0 };
+    let (charts, text) = split_bottom(area, if has_details { HEIGHT_BELOW_CHARTS.max(spare) } else { 0 });
     let title =
         title_site(app, ctx, area.width.saturating_sub(SPANS_WIDTH)).unwrap_or_else(|| name_selection(app));
     trend_pane::draw(canvas, charts, app, &title);
@@ -113,6 +118,8 @@ fn draw_pane(canvas: &mut Canvas<'_>, area: Rect, app: &App, ctx: &CellContext<'
     let below = split_top(area, 1).1;
     let (text, bars) = match below.height {
         _ if graphs.is_empty() || is_below_charts => split_bottom(below, 0),
+        // On one host, a service's output needs the room more than its load does.
+        _ if app.has_one_host() && app.is_home() && node.is_none() => split_bottom(below, 0),
         2.. if below.width >= TWO_COLUMN_WIDTH => split_left(below, below.width * 3 / 5, 0),
         STACKED_HEIGHT.. => split_bottom(below, below.height / 2),
         _ => split_bottom(below, 0),
@@ -218,6 +225,9 @@ pub(crate) fn draw_spec(
 
 /// Such as `alive, leader, zone a`.
 pub(crate) fn summarize_node(node: &NodeView, ctx: &CellContext<'_>) -> String {
+    if is_one_host(ctx.view) {
+        return nodes::state_cell(node, ctx).text;
+    }
     let zone =
         node.labels.get("zone").map(|zone| format::clean(&format!(", zone {zone}"))).unwrap_or_default();
     format!("{}, {}{zone}", nodes::state_cell(node, ctx).text, nodes::raft_cell(node, ctx).text)
@@ -259,6 +269,9 @@ fn describe_service(
         sentences.extend(next_step_lines(&service.why, ctx.age_ms).into_iter().take(2));
     }
     sentences.extend(selection_text::describe_instances(app, service, shown, ctx));
-    sentences.extend(service.traffic.iter().map(|traffic| (traffic.describe_last_minute(), TextRole::Base)));
+    // The board of a single host has the figures, and the log needs the rows.
+    let is_told = app.is_home() && app.has_one_host() && service.verdict.level < Severity::Warning;
+    let traffic = service.traffic.iter().filter(|_| !is_told);
+    sentences.extend(traffic.map(|traffic| (traffic.describe_last_minute(), TextRole::Base)));
     sentences
 }

@@ -8,6 +8,7 @@ use ratatui::text::{Line, Span};
 
 use crate::app::App;
 use crate::loss_text;
+use crate::one_host::is_one_host;
 use crate::rows::{RowSubject, operations};
 use crate::selection_text::explain_forecasts;
 use crate::target::list_data;
@@ -47,11 +48,32 @@ fn render_answer(app: &App, subject: &RowSubject, width: usize, is_brief: bool) 
         RowSubject::Nothing => None,
     };
     let Some(answer) = answer else { return missing_lines(&app.theme) };
-    let mut lines = explanation_lines(answer, app, width, is_brief);
+    let mut lines = match app.explain_if_well(subject) {
+        // The panes of home have these sentences already.
+        Some(_) if is_brief => Vec::new(),
+        Some(facts) => {
+            let mut lines = Vec::new();
+            push_section(
+                &mut lines,
+                &app.theme,
+                width,
+                "",
+                &[("It is healthy.".to_owned(), TextRole::Accent)],
+            );
+            push_section(&mut lines, &app.theme, width, "", &facts);
+            push_section(&mut lines, &app.theme, width, "NEXT", &next_step_lines(answer, app.view_age_ms()));
+            lines
+        }
+        None => explanation_lines(answer, app, width, is_brief),
+    };
     if let Some(text) = describe_blocked_data(app, subject).filter(|_| !is_brief) {
         lines.insert(0, Line::styled(format!("  {text}"), app.theme.style_for(TextRole::Warning)));
     }
-    if let RowSubject::Node(node) = subject
+    if let (RowSubject::Node(_), Some(view)) = (subject, app.view.as_deref().filter(|view| is_one_host(view)))
+    {
+        let (mut texts, role) = app.word_host_loss(view);
+        push_section(&mut lines, &app.theme, width, "", &[(texts.swap_remove(0), role)]);
+    } else if let RowSubject::Node(node) = subject
         && let Some(view) = app.view.as_deref().filter(|view| view.standing.quorum)
     {
         let mut loss = if is_brief {

@@ -13,6 +13,7 @@ use crate::app::App;
 use crate::canvas::Canvas;
 use crate::folds::ServiceFold;
 use crate::graphs::release_effects::list_effects;
+use crate::groups::is_unlisted;
 use crate::rows::instances::is_quiet_helper;
 use crate::rows::{CellContext, RowSubject, level_glyph, level_role, nodes};
 use crate::selection_text::{self, Sentences};
@@ -23,6 +24,8 @@ use crate::widgets::table::pad_text;
 
 /// The log scrolls by this many lines at a time, because each scroll repaints the whole pane.
 const SCROLL_LINES: usize = 4;
+/// The most releases above the log of a project.
+const MAX_RELEASES: usize = 5;
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, ctx: &CellContext<'_>) {
     let (edge, area) = split_left(area, 1, 0);
@@ -97,10 +100,15 @@ fn draw_service(
     sentences.extend(selection_text::describe_instances(app, service, &shown, ctx));
     sentences.extend(service.traffic.iter().map(|traffic| (traffic.describe_last_minute(), TextRole::Base)));
     let rest = draw_why(canvas, rest, app, subject, &sentences);
+    draw_log(canvas, rest, app, subject, ctx);
+}
+
+fn draw_log(canvas: &mut Canvas<'_>, area: Rect, app: &App, subject: &RowSubject, ctx: &CellContext<'_>) {
     let Some(instance) = app.find_logged_instance(subject) else { return };
     let log = details::find_selected_log(app, subject);
     let state = if log.is_some() && app.queries.is_log_live() { "live" } else { "last lines" };
-    let inner = indent_area(canvas.draw_rule(rest, &format!("LOG of {}", instance.slot), state, false), 2);
+    let title = format!("LOG of {}", selection_text::name_instance(ctx.view, instance));
+    let inner = indent_area(canvas.draw_rule(area, &title, state, false), 2);
     let Some(log) = log else { return };
     if log.lines.is_empty() {
         let host = instance.node.as_ref().or_else(|| ctx.view.data.get(&instance.slot)?.node.as_ref());
@@ -134,9 +142,13 @@ fn draw_node(canvas: &mut Canvas<'_>, area: Rect, app: &App, node: &NodeView, ct
         sentences.insert(0, (node.why.verdict.clone(), level_role(level)));
     }
     let rest = draw_why(canvas, rest, app, &RowSubject::Node(node.name.clone()), &sentences);
-    let inner = indent_area(canvas.draw_rule(rest, "INSTANCES", &node.instances.to_string(), false), 2);
     let instances = app.board.keys_on(&node.name).filter_map(|key| app.find_instance(key));
     let instances = instances.filter(|instance| !is_quiet_helper(instance, ctx.view));
+    // If all instances have a row, their count must not include the helpers.
+    let instances: Vec<_> = instances.take(usize::from(rest.height)).collect();
+    let count =
+        if instances.len() < usize::from(rest.height) { instances.len() } else { node.instances as usize };
+    let inner = indent_area(canvas.draw_rule(rest, "INSTANCES", &count.to_string(), false), 2);
     for (row, instance) in (0..inner.height).zip(instances) {
         let (name, role) = instance_label(&instance.slot, " ", instance, ctx);
         let name = canvas.labels.fit_text(&name, usize::from(inner.width / 2));
@@ -158,12 +170,26 @@ fn draw_fold(canvas: &mut Canvas<'_>, area: Rect, app: &App, fold: &ServiceFold,
     push_section(&mut lines, canvas.theme, usize::from(inner.width), "", &sentences);
     canvas.draw_cut_lines(inner, &lines, 0);
     let rest = split_top(inner, lines.len().min(1_000) as u16 + 1).1;
-    let (rest, below) = split_top(rest, fold.services.len().min(1_000) as u16 + 2);
+    if app.has_one_host() && fold.stack_owner().is_some() {
+        // The board lists the project's services already, so their room goes to the log.
+        let releases = app.shown_charts().map_or(0, |set| list_effects(set).len().min(MAX_RELEASES) as u16);
+        let (releases, log) = split_top(rest, if releases > 0 { releases + 1 } else { 0 });
+        draw_releases(canvas, releases, app);
+        return draw_log(
+            canvas,
+            split_top(log, releases.height.min(1)).1,
+            app,
+            &app.subject_under_cursor(),
+            ctx,
+        );
+    }
+    let listed: Vec<_> = fold.services.iter().filter(|service| !is_unlisted(service)).collect();
+    let (rest, below) = split_top(rest, listed.len().min(1_000) as u16 + 2);
     if fold.group().is_some() {
         draw_releases(canvas, below, app);
     }
-    let inner = indent_area(canvas.draw_rule(rest, "SERVICES", &fold.services.len().to_string(), false), 2);
-    for (row, service) in (0..inner.height).zip(&fold.services) {
+    let inner = indent_area(canvas.draw_rule(rest, "SERVICES", &listed.len().to_string(), false), 2);
+    for (row, service) in (0..inner.height).zip(listed) {
         let level = service.verdict.level;
         let name = canvas.labels.fit_service(service.name.as_str(), usize::from(inner.width / 2));
         let name = pad_text(&name, inner.width / 2, false, ctx.glyphs.cut);
@@ -171,7 +197,11 @@ fn draw_fold(canvas: &mut Canvas<'_>, area: Rect, app: &App, fold: &ServiceFold,
             canvas.styled_span(format!("{} ", level_glyph(level, ctx.glyphs)), level_role(level)),
             canvas.styled_span(name, TextRole::Title),
             canvas.styled_span(
-                format!(" {:<9}", service.priority.to_string()),
+                if app.has_one_host() {
+                    " ".to_owned()
+                } else {
+                    format!(" {:<9}", service.priority.to_string())
+                },
                 TextRole::for_priority(service.priority),
             ),
             canvas.styled_span(

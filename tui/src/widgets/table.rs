@@ -10,6 +10,7 @@ use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
 use crate::canvas::{Canvas, ClickTarget};
+use crate::one_host::is_one_host;
 use crate::places::Place;
 use crate::rows::{Cell, CellContext, ColumnHeader, RowKind, TableRow};
 use crate::table_model::{TableId, TableModel};
@@ -106,7 +107,10 @@ pub(crate) fn draw(
     let cells_of = |row: &TableRow| (0..columns).map(|column| row.cell(column, ctx)).collect();
     let drawn: Vec<usize> = visible.clone().map(|at| table.find_drawn_row(at, visible.start)).collect();
     let cells: Vec<Vec<Cell>> = drawn.iter().map(|at| &table.rows[*at]).map(cells_of).collect();
-    let layout = lay_out_columns(table, &cells, canvas.labels.names, area.width, wanted_height);
+    let mut layout = lay_out_columns(table, &cells, canvas.labels.names, area.width, wanted_height);
+    if is_one_host(ctx.view) {
+        layout.drop_cluster_columns(table.id.row_kind());
+    }
     draw_header(canvas, top, &layout, table);
     for (row, at) in drawn.into_iter().enumerate() {
         canvas.rows_built += 1;
@@ -135,6 +139,29 @@ struct ColumnLayout {
     gap: u16,
     /// Set for each column whose names need more than its usual width.
     named: Vec<Option<NameColumn>>,
+}
+
+impl ColumnLayout {
+    /// Drops the columns that say nothing on a single host. The last column gets their room.
+    fn drop_cluster_columns(&mut self, kind: RowKind) {
+        let titles: &[&str] = match kind {
+            RowKind::Services | RowKind::Instances => &["PRIORITY", "EXCLUSIVE", "NODE", "NODES"],
+            RowKind::Nodes => &["RAFT", "LEASE"],
+            _ => return,
+        };
+        let heads = kind.column_headers();
+        let is_dropped = |column: usize| titles.contains(&heads[column].title);
+        let freed: u16 = self
+            .shown
+            .iter()
+            .filter(|(column, _)| is_dropped(*column))
+            .map(|(_, width)| width + self.gap)
+            .sum();
+        self.shown.retain(|(column, _)| !is_dropped(*column));
+        if let Some((_, width)) = self.shown.last_mut().filter(|(column, _)| column + 1 == heads.len()) {
+            *width += freed;
+        }
+    }
 }
 
 /// Chooses the columns, which grow to fit their visible cells.

@@ -67,7 +67,7 @@ impl Keys {
         self
     }
 
-    /// Answers the requests for an outlook and for trends that are due.
+    /// Answers the requests for an outlook and for trends that are due, and on one host those for the last output.
     pub fn looks_out(&mut self, view: &ClusterView) -> &mut Keys {
         for request in self.app.take_queries() {
             if let CockpitRequest::Outlook(query) = request {
@@ -75,6 +75,8 @@ impl Keys {
             } else if let CockpitRequest::Trends { id, query } = request {
                 let trends = crate::fixtures::answer_trends(&query, view.at);
                 self.take(Msg::Trends { id, outcome: Ok(Arc::new(trends)) });
+            } else if view.nodes.len() == 1 {
+                crate::fixtures::one_host::answer_last_lines(&mut self.app, &request);
             }
         }
         self

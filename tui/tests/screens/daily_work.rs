@@ -124,9 +124,9 @@ fn the_arrows_choose_the_length_of_a_silence() {
 fn incidents_and_backups_always_have_a_tab_and_fencing_while_it_is_open() {
     for width in [80, 90, 100, 105, 200] {
         let mut cockpit = Keys::over(healthy(), width, 24);
-        assert_has_row(&cockpit.screen(), &["1 home", "i incidents", "b backups", "0 jobs"]);
-        assert!(!cockpit.screen().contains("8 fencing"));
-        assert_has_row(&cockpit.press("8").screen(), &["1 home", "8 fencing", "0 jobs"]);
+        assert_has_row(&cockpit.screen(), &["home", "incidents", "backups", "jobs"]);
+        assert!(!cockpit.screen().contains("fencing"));
+        assert_has_row(&cockpit.press("8").screen(), &["home", "fencing", "jobs"]);
     }
 }
 

@@ -43,7 +43,7 @@ fn the_frame_keeps_its_rows_in_every_state_and_mode() {
         mode(cockpit.press("3"));
         let screen = cockpit.screen();
         let rows: Vec<&str> = screen.lines().collect();
-        assert!(rows[1].starts_with(" 1 home") && rows[1].ends_with("0 jobs"), "{screen}");
+        assert!(rows[1].starts_with(" 1:home") && rows[1].ends_with("0:jobs"), "{screen}");
         assert!(rows[2..5].iter().all(|line| !line.ends_with('…')), "{screen}");
         assert!(rows[5].starts_with("── [3] SERVICES"), "{screen}");
         assert!(rows[23].starts_with(" enter actions") && rows[23].ends_with("? help"), "{screen}");
@@ -72,7 +72,9 @@ fn every_screen_of_every_state_has_the_same_rows_and_whole_status_lines() {
                 cockpit.resize(width, height);
                 let screen = cockpit.screen();
                 let rows: Vec<&str> = screen.lines().collect();
-                assert!(rows[1].starts_with(" 1 home") && rows[1].ends_with("0 jobs"), "{screen}");
+                let (first, last) =
+                    if width < 120 { (" 1:home", "0:jobs") } else { (" [1] home", "[0] jobs") };
+                assert!(rows[1].starts_with(first) && rows[1].ends_with(last), "{screen}");
                 assert!(!rows[2].is_empty() && !rows[3].is_empty(), "{screen}");
                 // The cockpit marks every line that it cuts.
                 assert!(!rows[2..5].iter().any(|line| line.contains('…') || is_rule(line)), "{screen}");
@@ -116,7 +118,7 @@ fn the_title_draws_the_voters_with_a_bar_at_the_majority() {
 fn a_list_without_a_number_gets_a_tab_while_it_is_open() {
     let mut cockpit = Keys::over(healthy(), 80, 24);
     let tabs = row(cockpit.all(&[":", "type:instances", "enter"]), 1);
-    assert!(tabs.starts_with(" 1 home") && tabs.ends_with(" :instances"), "{tabs}");
+    assert!(tabs.starts_with(" 1:home") && tabs.ends_with(" :instances"), "{tabs}");
 }
 
 #[test]

@@ -70,10 +70,10 @@ fn every_habit_of_leaving_leaves_and_stops_no_node() {
 fn a_click_selects_a_second_opens_and_none_acts() {
     let mut cockpit = Keys::over(healthy(), 160, 40);
     assert_shows(cockpit.press("click:running"), &["›running", "orders-db/0: "]);
-    assert_shows(cockpit.all(&["click:3 services", "click:billing"]), &["› ✓ running    billing"]);
+    assert_shows(cockpit.all(&["click:[3] services", "click:billing"]), &["› ✓ running    billing"]);
     assert_shows(cockpit.press("click:INSTANCES"), &["INSTANCES↓"]);
     assert_shows(cockpit.press("click:billing"), &["SERVICE billing"]);
-    assert_shows(cockpit.all(&["2", "click:c cordon", "click:y: yes", "click:1 home"]), &["CORDON"]);
+    assert_shows(cockpit.all(&["2", "click:c cordon", "click:y: yes", "click:home"]), &["CORDON"]);
     assert!(cockpit.outs.is_empty());
 }
 

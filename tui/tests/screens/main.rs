@@ -22,6 +22,7 @@ mod labels;
 mod logs;
 mod morning;
 mod names;
+mod one_host;
 mod past;
 mod places;
 mod releases;
@@ -252,7 +253,8 @@ fn no_size_and_no_screen_ever_panics() {
     ];
     let troubled: &[&[&str]] = &[&[], &["7"], &["8"], &["8", "tab", "j"], &["2", "F"]];
     type Journeys<'a> = &'a [&'a [&'a str]];
-    let views: [(fn() -> ClusterView, Journeys<'_>); 5] = [
+    let views: [(fn() -> ClusterView, Journeys<'_>); 6] = [
+        (fixtures::one_host::one_host, &[&[], &["k"], &["2"], &["3"], &["?"], &["w"], &["l", "?"]]),
         (fixtures::drain, journeys),
         (fixtures::lost, journeys),
         (fixtures::empty, journeys),

@@ -27,9 +27,12 @@ fn home_answers_the_questions_of_the_morning_at_every_size() {
     for (width, height) in SIZES {
         let screen = show_home(&morning(), width, height);
         assert_has_row(&screen, &["Since yesterday: 2 deploys, no incident."]);
-        assert_has_row(&screen, &["shop", "HIGH", "3/3", "41, 2 h", "21/s", "%", "5 h", "◆ running", "4 s"]);
-        assert_has_row(&screen, &["wiki", "7, 6 d", "1/s", "none"]);
-        assert_has_row(&screen, &["db", "2, 30 d", "replica", "★ primary"]);
+        assert_has_row(
+            &screen,
+            &["shop", "HIGH", "3/3", "#41", "2 h", "21/s", "%", "5 h", "◆ running", "4 s"],
+        );
+        assert_has_row(&screen, &["wiki", "#7  6 d", "1/s", "none"]);
+        assert_has_row(&screen, &["db", "#2  30 d", "replica", "★ primary"]);
         assert_has_row(&screen, &["disk", "48%", "71%", "19 d", "35%"]);
         assert_has_row(&screen, &["if it dies", "16 s"]);
         assert_has_row(&screen, &["shop: https://shop.example, certificate for 61 days"]);

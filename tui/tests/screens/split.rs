@@ -77,7 +77,7 @@ fn three_whole_lines_say_what_happened_where_you_are_and_what_to_do() {
                 before_mark.is_some_and(|text| text.contains(own_box) && text.matches('╭').count() == 1),
                 "{screen}"
             );
-            assert!(screen.contains(countdown) && screen.contains("1 home"), "{screen}");
+            assert!(screen.contains(countdown) && screen.contains("home"), "{screen}");
         }
     }
     crate::shown("overview_majority", seen_by_the_majority, &[]);
