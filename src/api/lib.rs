@@ -29,6 +29,7 @@ mod gossip;
 mod history;
 mod jobs;
 mod kv;
+mod log_search;
 mod lookup;
 mod member_patterns;
 mod metrics;

@@ -1,8 +1,11 @@
 //! Lists the releases of a project from State.
 
+use std::collections::BTreeSet;
+
+use quorate_formats::spec::RunDigest;
 use quorate_host::ports::Caller;
 use quorate_model::ids::{GroupName, ServiceName};
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{ServiceRole, ServiceSpec};
 use quorate_proto as proto;
 use quorate_proto::error::ApiError;
 use quorate_proto::{FieldChange, ListReleasesRequest, ListReleasesResponse};
@@ -57,6 +60,15 @@ pub(super) fn list_releases(
         let mut item = describe_release(number, release);
         let before =
             state.releases_of(&project).find(|(other, it)| *other < number && it.fate == ReleaseFate::Done);
+        if release.failure.is_some() {
+            item.finished_steps = list_finished_steps(state, &project, number, release);
+        }
+        if number == current {
+            let servers = release.members.values().filter(|member| is_server(&member.spec));
+            item.server_count = servers.clone().count() as u32;
+            let departed = servers.filter(|member| has_departed(state, member));
+            item.departed_servers = departed.map(|member| member.spec.name.to_string()).collect();
+        }
         item.reverts_secrets = state.reverts_secrets(&project, number);
         item.backup = state.find_release_backup(&project, number).map(|id| id.to_string());
         if !request.brief {
@@ -90,6 +102,38 @@ pub(super) fn list_releases(
         response.changes = compare_members(&find_members(from)?, &find_members(request.diff_to)?);
     }
     Ok(response)
+}
+
+fn is_server(spec: &ServiceSpec) -> bool {
+    spec.role() == ServiceRole::Server && spec.job.is_none() && spec.stack.is_none() && spec.replicas > 0
+}
+
+/// True if this server of the current release is stopped, or has been given another version.
+fn has_departed(state: &State, member: &ReleaseMember) -> bool {
+    let name = &member.spec.name;
+    match (state.services.get(name), state.find_member_change(name)) {
+        (None, _) => true,
+        (Some(service), _) if service.stopped || service.deleting => true,
+        // An instance that starts first leaves the old one running until the new one has proven itself.
+        (Some(service), Some(_)) => !state.claims_of(name).any(|(_, claim)| {
+            claim.stop.is_none() && service.spec_of(claim.version).has_same_instance_spec(&member.spec)
+        }),
+        (Some(service), None) => !service.spec.has_same_instance_spec(&member.spec),
+    }
+}
+
+/// The turns of a release are forgotten when it is taken back, but the marks that its steps have left on the data stay.
+fn list_finished_steps(state: &State, project: &GroupName, number: u64, release: &Release) -> Vec<String> {
+    let periods = state.step_histories.values().flat_map(|record| &record.periods);
+    let marks = periods.flat_map(|period| &period.history).filter(|mark| {
+        mark.project == *project
+            && mark.run.is_some_and(|run| (run.release, run.released_at) == (number, release.at))
+    });
+    let candidate = state.candidates.get(project).filter(|candidate| candidate.number == number);
+    let changes = candidate.into_iter().flat_map(|candidate| &candidate.changes);
+    let through = changes.filter(|(_, change)| change.is_step && change.turn == ReleaseTurn::Through);
+    let names = BTreeSet::from_iter(marks.map(|mark| &mark.step).chain(through.map(|(name, _)| name)));
+    names.into_iter().map(ToString::to_string).collect()
 }
 
 fn mask_for_caller(member: &ReleaseMember) -> ServiceSpec {

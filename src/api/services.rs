@@ -168,8 +168,19 @@ impl ServiceService for ServicesApi {
     type LogsStream = Pin<Box<dyn Stream<Item = Result<LogsResponse, Status>> + Send>>;
 
     async fn logs(&self, request: Request<LogsRequest>) -> CallResult<Self::LogsStream> {
-        let LogsRequest { slot: text, tail, follow, since_ms, node, offset, across_slots, access_of } =
-            request.into_inner();
+        let LogsRequest {
+            slot: text,
+            tail,
+            follow,
+            since_ms,
+            node,
+            offset,
+            across_slots,
+            access_of,
+            near_words,
+            search_end,
+        } = request.into_inner();
+        let sieve = crate::log_search::PartSieve::new(&near_words, search_end)?;
         if let Some(request) =
             run_logs::parse_run_name(&self.0.applied_state(), &text, follow).filter(|_| access_of.is_empty())
         {
@@ -185,7 +196,10 @@ impl ServiceService for ServicesApi {
         let node = if node.is_empty() { None } else { Some(node.parse().map_err(ApiError::from)?) };
         let service = find_access_log(&self.0.applied_state(), &slot, &access_of)?;
         let selection = InstanceLogSelection { slot, node, from, follow, across_slots, access_of: service };
-        let parts = self.0.stream_logs(selection).await.map_err(ApiError::from)?;
+        let mut parts = self.0.stream_logs(selection).await.map_err(ApiError::from)?;
+        if let Some(sieve) = sieve {
+            parts = sieve.apply(parts);
+        }
         let stream = parts.map(move |part| match part {
             Ok(part) => Ok(LogsResponse {
                 access_of: access_of.clone(),

@@ -40,6 +40,7 @@ mod kv;
 mod links;
 mod list;
 mod lock;
+mod log_filter;
 mod log_printer;
 pub mod login;
 mod logs;

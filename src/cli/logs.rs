@@ -7,22 +7,22 @@ use std::time::Duration;
 use clap::Args;
 use futures::stream::{BoxStream, SelectAll};
 use futures::{StreamExt, stream};
-use quorate_host::system::wall_now;
 use quorate_model::ids::SlotId;
 use quorate_model::named::Names;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::log_lines::{LineCutter, LogRecord};
 use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_proto::{LogsRequest, LogsResponse, ViewSelection, ViewTable};
-use quorate_view::{ClusterView, OutputLine};
+use quorate_view::ClusterView;
 use serde_json::json;
 use tonic::{Status, Streaming};
 
 use crate::access_logs::{check_answer, find_access_logs};
-use crate::args::{parse_count, read_moment};
+use crate::args::parse_count;
 use crate::batch::{fetch_services, require_members, suggest_group};
 use crate::client::{ApiClient, write_call};
 use crate::fetch::{fetch_local_table, fetch_selection};
+use crate::log_filter::{FilterArgs, RecordSieve, parse_time};
 use crate::log_printer::{LineFormat, LogPrinter};
 use crate::output_format::{OutputFormat, print, print_bytes, print_json, print_note};
 use crate::table::TextTable;
@@ -40,6 +40,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
   quorate logs web -f                    all instances of web, with their names
   quorate logs --group shop -f           all services of a group
   quorate logs web --since 10m --grep timeout
+  quorate logs shop --level error        errors with their stack traces
+  quorate logs web -E 'status 50[12]' --since 14:30 --until 14:45
   quorate logs web --access -f           the requests of its visitors, from all fronts
   quorate logs web -o json               a JSON object for each line
   quorate logs db > db.log               save the output unchanged, with all control codes")]
@@ -57,14 +59,13 @@ pub struct LogsArgs {
     #[arg(short = 'n', long, default_value_t = 0, value_name = "LINES", value_parser = parse_count)]
     tail: u32,
     /// Print only output since this time: 10m ago, or a time in UTC such as 14:30 or 2026-02-28T14:30
-    #[arg(long, value_name = "WHEN", value_parser = parse_since)]
+    #[arg(long, value_name = "WHEN", value_parser = parse_time)]
     since: Option<u64>,
+    #[command(flatten)]
+    filter: FilterArgs,
     /// Print when each line was written, in UTC
     #[arg(short, long)]
     timestamps: bool,
-    /// Print only lines that contain this text; lower-case text matches any case
-    #[arg(short, long, value_name = "TEXT")]
-    grep: Option<String>,
     /// Print the output that the instance wrote on this node before it moved
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
@@ -73,32 +74,22 @@ pub struct LogsArgs {
     access: bool,
 }
 
-/// Parses an absolute or relative time into milliseconds since 1970.
-fn parse_since(text: &str) -> Result<u64, String> {
-    read_moment(text, wall_now()).map(|at| at.0)
-}
-
 impl LogsArgs {
     fn request(&self, slot: &str, access_of: &str) -> LogsRequest {
         LogsRequest {
             slot: slot.to_owned(),
-            // With `--grep` or `--since`, the client applies `--tail` itself.
+            // With a filter or `--since`, the client applies `--tail` itself.
             tail: if self.counts_here() { 0 } else { self.tail },
             follow: false,
             since_ms: self.since.unwrap_or(0),
             node: self.node.clone().unwrap_or_default(),
-            offset: None,
-            across_slots: false,
             access_of: access_of.to_owned(),
+            ..LogsRequest::default()
         }
     }
 
     fn counts_here(&self) -> bool {
-        self.tail > 0 && (self.grep.is_some() || self.since.is_some())
-    }
-
-    fn is_wanted(&self, record: &LogRecord) -> bool {
-        self.grep.as_deref().is_none_or(|wanted| shows_text(&record.bytes, wanted))
+        self.tail > 0 && (!self.filter.is_empty() || self.since.is_some())
     }
 }
 
@@ -108,16 +99,6 @@ fn stands_for_service(slot: &str, read: &[String], asked: &[String]) -> bool {
     service_of(slot).is_some()
         && asked.iter().all(|name| name != slot)
         && read.iter().all(|other| other == slot || service_of(other) != service_of(slot))
-}
-
-fn shows_text(line: &[u8], wanted: &str) -> bool {
-    let mut text = String::from_utf8_lossy(line);
-    // Most lines are shown as they were written, and need no parsing.
-    if !line.iter().all(|byte| matches!(byte, b' '..=b'~')) {
-        text = OutputLine::parse(&text).text.into();
-    }
-    let ignores_case = !wanted.contains(char::is_uppercase);
-    if ignores_case { text.to_lowercase().contains(wanted) } else { text.contains(wanted) }
 }
 
 pub(super) async fn print_logs(client: &mut ApiClient, args: &LogsArgs) -> Result<(), ApiError> {
@@ -156,7 +137,7 @@ async fn print_output(client: &mut ApiClient, args: &LogsArgs, names: &[String])
         find_slots(client, args, names).await?.into_iter().map(|slot| (slot, String::new())).collect()
     };
     let is_plain =
-        output == OutputFormat::Table && !args.timestamps && args.grep.is_none() && !args.counts_here();
+        output == OutputFormat::Table && !args.timestamps && args.filter.is_empty() && !args.counts_here();
     if let [(slot, _)] = logs.as_slice()
         && is_plain
         && !args.access
@@ -188,7 +169,7 @@ async fn print_output(client: &mut ApiClient, args: &LogsArgs, names: &[String])
         follow_readers(client, &mut readers, args, &mut printer).await?;
     } else {
         for (number, reader) in readers.iter_mut().enumerate() {
-            if let Some(record) = reader.cutter.finish().filter(|record| args.is_wanted(record)) {
+            for record in reader.sieve.sift(&args.filter, reader.cutter.finish()) {
                 printer.print_record(number, &reader.slot, &record, reader.has_printed)?;
             }
         }
@@ -320,6 +301,7 @@ struct SlotReader {
     across_slots: bool,
     history: Option<Streaming<LogsResponse>>,
     cutter: LineCutter,
+    sieve: RecordSieve,
     /// Lines that were read but not printed yet.
     ready: VecDeque<LogRecord>,
     last_at: u64,
@@ -336,6 +318,7 @@ impl SlotReader {
             across_slots: false,
             history,
             cutter: LineCutter::new(MAX_LINE_BYTES),
+            sieve: RecordSieve::default(),
             ready: VecDeque::new(),
             last_at: 0,
             has_printed: false,
@@ -343,13 +326,21 @@ impl SlotReader {
         }
     }
 
-    fn take_in(&mut self, part: &LogsResponse) -> Result<Vec<LogRecord>, ApiError> {
+    fn take_in(&mut self, part: &LogsResponse, args: &LogsArgs) -> Result<Vec<LogRecord>, ApiError> {
         check_answer(part, &self.access_of)?;
         if self.across_slots {
             self.slot.clone_from(&part.slot);
         }
-        self.next = Some((part.node.clone(), part.offset + part.chunk.len() as u64));
-        Ok(self.cutter.cut(part))
+        let expected = self.next.replace((part.node.clone(), part.offset + part.chunk.len() as u64));
+        // The node has left out what cannot match, which cuts the lines on both sides.
+        let is_gap = self.history.is_some()
+            && args.filter.has_regex()
+            && expected.is_some_and(|(_, offset)| offset < part.offset);
+        if is_gap {
+            self.cutter = LineCutter::new(MAX_LINE_BYTES);
+            self.sieve = RecordSieve::default();
+        }
+        Ok(self.sieve.sift(&args.filter, self.cutter.cut(part).into_iter().skip(usize::from(is_gap))))
     }
 
     /// Reads until a matching line is ready. If the client applies `--tail`, reads everything and keeps the last lines.
@@ -363,8 +354,8 @@ impl SlotReader {
                 self.history = None;
                 break;
             };
-            let records = self.take_in(&part)?;
-            self.ready.extend(records.into_iter().filter(|record| args.is_wanted(record)));
+            let records = self.take_in(&part, args)?;
+            self.ready.extend(records);
             let surplus = self.ready.len().saturating_sub(counted);
             self.ready.drain(..surplus);
         }
@@ -386,7 +377,9 @@ async fn open_readers(
     let mut readers = Vec::new();
     let mut refused = Vec::new();
     for (slot, access_of) in logs {
-        match call_logs(client, &args.request(&slot, &access_of)).await {
+        let near_words = args.filter.list_needed_words();
+        let request = LogsRequest { near_words, search_end: u64::MAX, ..args.request(&slot, &access_of) };
+        match call_logs(client, &request).await {
             Ok(stream) => readers.push(SlotReader::new(slot, access_of, Some(stream))),
             Err(error) => refused.push((slot, error)),
         }
@@ -484,11 +477,11 @@ async fn follow_readers(
             Some((_, None)) => {}
             Some((number, Some(Ok(part)))) => {
                 let reader = &mut readers[number];
-                for record in reader.take_in(&part)?.iter().filter(|record| args.is_wanted(record)) {
+                for record in &reader.take_in(&part, args)? {
                     printer.print_record(number, &reader.slot, record, reader.has_printed)?;
                     reader.has_printed = true;
                 }
-                if args.grep.is_none() {
+                if args.filter.is_empty() {
                     printer.show_unfinished(reader.cutter.unfinished())?;
                 }
             }
@@ -511,22 +504,24 @@ fn is_passing(error: &ApiError) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorate_host::system::wall_now;
+
     use super::*;
 
     #[test]
     fn a_time_is_told_in_any_of_the_usual_ways() {
         let now = wall_now().0;
-        let ago = parse_since("10m").unwrap();
+        let ago = parse_time("10m").unwrap();
         assert!((now - 600_000..now - 590_000).contains(&ago));
         let day = 951_782_400_000;
-        assert_eq!(parse_since("2000-02-29"), Ok(day));
-        assert_eq!(parse_since("2000-02-29 00:01"), Ok(day + 60_000));
-        assert_eq!(parse_since("2000-02-29T00:00:05.5Z"), Ok(day + 5_500));
-        assert_eq!(parse_since("2000-02-29T02:00:00+02:00"), Ok(day));
-        let clock = parse_since("23:59").unwrap();
+        assert_eq!(parse_time("2000-02-29"), Ok(day));
+        assert_eq!(parse_time("2000-02-29 00:01"), Ok(day + 60_000));
+        assert_eq!(parse_time("2000-02-29T00:00:05.5Z"), Ok(day + 5_500));
+        assert_eq!(parse_time("2000-02-29T02:00:00+02:00"), Ok(day));
+        let clock = parse_time("23:59").unwrap();
         assert!(clock <= wall_now().0 && clock > now - 86_400_000 - 60_000);
         for wrong in ["", "soon", "25:00", "10", "2000-13-01"] {
-            assert!(parse_since(wrong).is_err(), "{wrong}");
+            assert!(parse_time(wrong).is_err(), "{wrong}");
         }
     }
 
@@ -535,12 +530,6 @@ mod tests {
         let refused = || vec![("web/1".to_owned(), ApiError::not_found("n2 is away", "wait"))];
         assert_eq!(explain_omissions(refused(), 2).unwrap(), ["note: web/1 is left out, because n2 is away"]);
         assert_eq!(explain_omissions(refused(), 0).unwrap_err().message, "n2 is away");
-    }
-
-    #[test]
-    fn a_search_matches_what_a_terminal_would_show() {
-        assert!(shows_text(b"a Timeout", "timeout") && !shows_text(b"a timeout", "Timeout"));
-        assert!(shows_text(b"time\x1b[1mout", "timeout") && !shows_text(b"timeout\rdone", "timeout"));
     }
 
     #[test]

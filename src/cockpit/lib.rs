@@ -16,6 +16,8 @@ mod deploys;
 pub mod desktop;
 pub mod incidents;
 mod job_control;
+mod log_entries;
+mod log_origins;
 mod log_pages;
 mod log_source;
 mod log_stream;

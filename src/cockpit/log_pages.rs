@@ -1,20 +1,24 @@
 //! Reads and searches all the output that the nodes have kept of some slots, merged by time.
 //!
 //! Output stays on the node that ran the instance, and nothing records where a slot has been, so every node is asked.
-//! The search runs here instead of on the nodes: it has to match lines as the cockpit shows them, and it works with
-//! nodes of earlier releases. It reads outwards from the cursor in growing blocks, so a near match costs little.
+//! The search runs here, because it has to match lines as the cockpit shows them. A node only leaves out the parts that
+//! lack the words of the search. It reads outwards from the cursor in growing blocks, so a near match costs little.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use quorate_tui::{Feed, HALF_PAGE_LINES, LinePosition, LogLine, LogPage, Msg, PageQuery, SearchDirection};
+use quorate_model::units::Millis;
+use quorate_tui::{
+    Feed, HALF_PAGE_LINES, LinePosition, LogFilter, LogLevel, LogLine, LogPage, LogPattern, Msg, PageQuery,
+    SearchDirection,
+};
 use quorate_view::{ClusterView, NodeState};
 use tokio::time::timeout;
 
+use crate::log_origins::{LogOrigin, LogTargets};
 use crate::log_source::{ANSWER_TIMEOUT, LogSource, PageProgress};
-use crate::log_stream::matching_slots;
 use crate::view_stream::AttachedNode;
 
 /// The most pairs of a slot and a node that are asked for output.
@@ -23,17 +27,21 @@ const MAX_SOURCES: usize = 1_024;
 const MAX_PARALLEL_READS: usize = 16;
 const FIRST_BLOCK_BYTES: u64 = 128 * 1024;
 const MAX_BLOCK_BYTES: u64 = 4 * 1024 * 1024;
+/// The ends of each block are sent whole, so the blocks have to be large if a node leaves out the rest.
+const MAX_SIFTED_BYTES: u64 = 256 * 1024 * 1024;
 
 /// The lines that are wanted on one side of a position.
 struct Wanted<'a> {
     from: &'a LinePosition,
     direction: SearchDirection,
-    filter: &'a str,
-    /// Empty unless this is a search.
-    text: &'a str,
+    filter: &'a LogFilter,
+    /// Empty and the lowest, unless this is a search.
+    pattern: &'a LogPattern,
+    level: LogLevel,
     count: usize,
     until: Option<&'a LinePosition>,
-    progress: &'a PageProgress,
+    /// Set for a search.
+    progress: Option<&'a PageProgress>,
 }
 
 impl Wanted<'_> {
@@ -43,7 +51,15 @@ impl Wanted<'_> {
 
     fn accepts(&self, line: &LogLine) -> bool {
         let is_start = line.position.as_ref().is_some_and(|it| it.line_id() == self.from.line_id());
-        (self.text.is_empty() || !is_start) && line.is_match(self.filter, self.text)
+        (self.progress.is_none() || !is_start) && line.is_match(self.filter, self.pattern, self.level)
+    }
+
+    /// True if the filter's span ends before this position is reached.
+    fn is_beyond_span(&self, position: &LinePosition) -> bool {
+        match self.direction {
+            SearchDirection::Older => self.filter.since.is_some_and(|since| position.at < since),
+            SearchDirection::Newer => self.filter.until.is_some_and(|until| position.at > until),
+        }
     }
 }
 
@@ -53,22 +69,32 @@ struct Scan {
     /// Where the next block begins or, for older lines, ends. `None` before the first block.
     edge: Option<u64>,
     block_bytes: u64,
+    /// Every accepted line has one of these, unless there are none.
+    words: Vec<String>,
     /// The accepted lines that were not merged yet, the nearest first.
     found: VecDeque<LogLine>,
     /// The farthest line that was read; `None` once there is nothing more to read.
     reached: Option<LinePosition>,
     has_failed: bool,
+    /// True if the node has left out most of the last block. That does not help with a word that most lines have.
+    is_sifted: bool,
 }
 
 impl Scan {
     async fn begin(source: LogSource, wanted: &Wanted<'_>) -> Self {
+        let mut words = wanted.pattern.list_needed_words();
+        if words.is_empty() {
+            words = wanted.filter.list_needed_words(&source.name);
+        }
         let mut scan = Self {
             source,
+            words,
             edge: None,
             block_bytes: FIRST_BLOCK_BYTES,
             found: VecDeque::new(),
             reached: Some(wanted.from.clone()),
             has_failed: false,
+            is_sifted: false,
         };
         scan.advance(wanted).await;
         scan
@@ -85,7 +111,8 @@ impl Scan {
         if !has_more.unwrap_or(false) {
             self.reached = None;
         }
-        self.block_bytes = (4 * self.block_bytes).min(MAX_BLOCK_BYTES);
+        let most = if self.is_sifted { MAX_SIFTED_BYTES } else { MAX_BLOCK_BYTES };
+        self.block_bytes = (if self.is_sifted { 32 } else { 4 } * self.block_bytes).min(most);
     }
 
     /// Returns true if the source has more lines.
@@ -105,7 +132,9 @@ impl Scan {
         }
         let mut farthest: Option<LinePosition> = None;
         let found = &mut self.found;
+        let mut taken_bytes = 0;
         let take = |line: LogLine| {
+            taken_bytes += line.text.len() as u64;
             if !is_older || farthest.is_none() {
                 farthest = line.position.clone();
             }
@@ -116,7 +145,8 @@ impl Scan {
                 found.push_back(line);
             }
         };
-        let first_sent = self.source.read_range(range.clone(), wanted.text, wanted.progress, take).await?;
+        let first_sent = self.source.read_range(range.clone(), &self.words, wanted.progress, take).await?;
+        self.is_sifted = taken_bytes < self.block_bytes / 2;
         self.reached = farthest.or(self.reached.take());
         self.edge = Some(if is_older { range.start } else { range.end.max(first_sent) });
         if is_older && first_sent > range.start {
@@ -135,11 +165,11 @@ struct MergedLog {
 }
 
 impl MergedLog {
-    async fn open(attached: &AttachedNode, targets: &[String]) -> Self {
+    async fn open(attached: &AttachedNode, targets: &LogTargets) -> Self {
         let mut log = Self::default();
         let channel = timeout(ANSWER_TIMEOUT, attached.open_bulk_channel()).await.ok().flatten();
         let Some(view) = attached.latest_view() else { return log };
-        let slots = matching_slots(attached, targets);
+        let slots = [targets.list_present(Some(&view)), targets.list_former(&view)].concat();
         let mut openings = Vec::new();
         for (slot, node) in list_candidates(&view, &slots, &mut log.unread) {
             let Some(channel) = channel.clone() else {
@@ -185,22 +215,27 @@ fn find_nearest(scans: &[Scan], wanted: &Wanted<'_>) -> Option<usize> {
     let open = scans.iter().enumerate().filter_map(|(at, scan)| Some((at, scan.next_position()?)));
     let (at, position) =
         open.reduce(|best, next| if wanted.is_nearer(next.1, best.1) { next } else { best })?;
-    wanted.until.is_none_or(|until| wanted.is_nearer(position, until)).then_some(at)
+    let is_near = wanted.until.is_none_or(|until| wanted.is_nearer(position, until));
+    (is_near && !wanted.is_beyond_span(position)).then_some(at)
 }
 
 /// Lists the slots and nodes to ask, beginning with where each slot runs. Adds the nodes that are left out to `unread`.
 fn list_candidates(
     view: &ClusterView,
-    slots: &[String],
+    slots: &[LogOrigin],
     unread: &mut BTreeSet<String>,
-) -> BTreeSet<(String, String)> {
+) -> BTreeSet<(LogOrigin, String)> {
     let current = slots.iter().flat_map(|slot| {
         let instances =
-            view.instances.range(format!("{slot}@")..).take_while(move |(_, it)| it.slot == *slot);
+            view.instances.range(format!("{}@", slot.slot)..).take_while(move |(_, it)| it.slot == slot.slot);
         instances.filter_map(move |(_, it)| Some((slot, view.nodes.get(it.node.as_ref()?)?)))
     });
     let hosts = view.nodes.values().filter(|node| !node.witness && !node.cell);
     let all = hosts.flat_map(|node| slots.iter().map(move |slot| (slot, node)));
+    // The fronts of all nodes have their requests under one name, so only a single front is looked for elsewhere.
+    let is_single =
+        |origin: &LogOrigin| slots.iter().filter(|it| it.access_of == origin.access_of).count() == 1;
+    let all = all.filter(|(origin, _)| origin.access_of.is_none() || is_single(origin));
     let mut candidates = BTreeSet::new();
     for (slot, node) in current.chain(all) {
         let pair = (slot.clone(), node.name.to_string());
@@ -231,21 +266,27 @@ async fn run_in_parallel<F: Future>(reads: Vec<F>) -> Vec<F::Output> {
 
 pub(super) async fn send_page(attached: Arc<AttachedNode>, query: PageQuery, id: u64, feed: Feed) {
     let progress = PageProgress { id, feed: feed.clone() };
-    let mut log = MergedLog::open(&attached, &query.targets).await;
+    let targets = LogTargets { names: query.targets, requests_of: query.requests_of };
+    let mut log = MergedLog::open(&attached, &targets).await;
+    let end = query.filter.until.map(|until| LinePosition::before(until + Millis(1)));
+    let from = end.filter(|end| *end < query.from).unwrap_or(query.from);
     let older = Wanted {
-        from: &query.from,
+        from: &from,
         direction: SearchDirection::Older,
         filter: &query.filter,
-        text: "",
+        pattern: &LogPattern::default(),
+        level: LogLevel::Info,
         count: HALF_PAGE_LINES,
         until: None,
-        progress: &progress,
+        progress: None,
     };
-    let mut page = LogPage { centre: Some(query.from.clone()), ..LogPage::default() };
+    let mut page = LogPage { centre: Some(from.clone()), ..LogPage::default() };
     let mut found: Option<LogLine> = None;
     if let Some(search) = &query.search {
         let until = search.known_match.as_ref();
-        let wanted = Wanted { direction: search.direction, text: &search.text, count: 1, until, ..older };
+        let (direction, pattern, level) = (search.direction, &search.pattern, search.level);
+        let wanted =
+            Wanted { direction, pattern, level, count: 1, until, progress: Some(&progress), ..older };
         found = log.collect(&wanted).await.pop();
         page.centre = found.as_ref().and_then(|line| line.position.clone()).or(until.cloned());
     }

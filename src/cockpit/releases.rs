@@ -16,7 +16,7 @@ use quorate_tui::{
 use similar::{DiffTag, TextDiff};
 use tonic::{Response, Status};
 
-use crate::change_words::{describe_change, name_state, shorten_member, summarize_release, word_changes};
+use crate::change_words::{describe_change, shorten_member, summarize_release, word_changes};
 use crate::node_channel::NodeChannel;
 use crate::view_stream::MAX_VIEW_BYTES;
 
@@ -59,10 +59,15 @@ pub(super) async fn fetch_releases(
 fn read_list(list: &ListReleasesResponse) -> ReleaseList {
     let candidate = list.candidate.as_ref();
     let irreversible = candidate.and_then(|it| it.irreversible.as_deref());
+    let current = list.items.iter().find(|release| release.number == list.current);
+    let departed = current.into_iter().flat_map(|release| &release.departed_servers);
     ReleaseList {
         name: list.name.clone(),
         items: list.items.iter().map(|release| read_release(list, release)).collect(),
         current: (list.current > 0).then_some(list.current),
+        departed: departed.map(|name| shorten_member(&list.project, name).to_owned()).collect(),
+        has_all_departed: current
+            .is_some_and(|it| it.server_count > 0 && it.departed_servers.len() == it.server_count as usize),
         is_prepared: candidate.is_some_and(|it| it.is_prepared),
         awaits_backup: candidate.is_some_and(|it| it.awaits_backup),
         irreversible: irreversible.map(|service| shorten_member(&list.project, service).to_owned()),
@@ -83,7 +88,7 @@ fn read_release(list: &ListReleasesResponse, release: &ProjectRelease) -> Listed
             proto::ReleaseFate::Reverted => Some(ReleaseFate::TakenBack),
             proto::ReleaseFate::Replaced => Some(ReleaseFate::Replaced),
         },
-        state: name_state(list, release),
+        finished_steps: release.finished_steps.iter().filter_map(|name| name.parse().ok()).collect(),
         at: WallMs(release.at_ms),
         by: release.by.clone(),
         commit: release.commit.clone(),

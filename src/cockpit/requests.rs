@@ -215,11 +215,11 @@ impl RequestSender {
                     feed.send(Msg::CommandResult { id, outcome });
                 });
             }
-            CockpitRequest::Logs(LogRequest::Open { stream, targets, tail, follow }) => {
+            CockpitRequest::Logs(LogRequest::Open { stream, targets, requests_of, tail, follow }) => {
                 let task = tokio::spawn(log_stream::follow_logs(
                     attached,
                     feed,
-                    targets,
+                    crate::log_origins::LogTargets { names: targets, requests_of },
                     log_stream::LogSelection { stream, tail, follow },
                 ));
                 if follow {

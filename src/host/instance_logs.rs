@@ -287,7 +287,9 @@ fn read_parts(folder: &Path, query: InstanceLogQuery) -> io::Result<InstanceLogC
         if room > 0 && at >= part.start && at < part.start + part.length {
             let mut file = open_part(&part.path)?;
             file.seek(SeekFrom::Start(at - part.start))?;
-            file.take(room.min(part.start + part.length - at)).read_to_end(&mut bytes)?;
+            let length = room.min(part.start + part.length - at);
+            bytes.reserve_exact(length as usize);
+            file.take(length).read_to_end(&mut bytes)?;
         }
     }
     drop(lock);

@@ -13,16 +13,16 @@ use super::screen::Screen;
 
 const SOON: Duration = Duration::from_secs(60);
 /// The Esc key in the unambiguous encoding of newer terminals, which cannot merge with the next key.
-const ESC: &str = "\x1b[27u";
+pub(super) const ESC: &str = "\x1b[27u";
 
-struct HeadlessDemo {
+pub(super) struct HeadlessDemo {
     child: Child,
-    dir: String,
+    pub(super) dir: String,
     home: tempfile::TempDir,
 }
 
 impl HeadlessDemo {
-    fn start() -> Self {
+    pub(super) fn start() -> Self {
         let home = tempfile::tempdir().unwrap();
         let dir = home.path().join("demo").to_str().unwrap().to_owned();
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
@@ -33,7 +33,7 @@ impl HeadlessDemo {
         demo
     }
 
-    fn run(&self, arguments: &[&str]) -> String {
+    pub(super) fn run(&self, arguments: &[&str]) -> String {
         let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
             .env("QUORATE_DATA_DIR", &self.dir)
             .args(arguments)
@@ -51,7 +51,7 @@ impl HeadlessDemo {
         });
     }
 
-    fn attach(&self, before: &[&str], arguments: &[&str]) -> Screen {
+    pub(super) fn attach(&self, before: &[&str], arguments: &[&str]) -> Screen {
         let screen =
             Screen::through(before, &[&["--data-dir", &self.dir], arguments].concat(), self.home.path());
         screen.shows("quorum");
@@ -227,7 +227,7 @@ fn it_adapts_to_the_terminal_reads_its_file_again_and_remembers_the_place() {
     screen.until("it turns light", SOON, |_| ground(&screen) != dark);
     screen.press("D");
     screen.shows("cannot drain: this cockpit is read-only");
-    screen.press("\x1b[<0;20;2M\x1b[<65;20;9M");
+    screen.press("\x1b[<0;25;2M\x1b[<65;20;9M");
     screen.shows("› ✓ healthy   web");
     assert!(has_mouse(&screen));
 

@@ -3,6 +3,7 @@
 mod attached;
 mod busy;
 mod demo;
+mod large_log;
 mod own;
 mod project;
 pub mod screen;

@@ -79,6 +79,10 @@ impl Screen {
         Self { drawn, keys, child, master: pair.master }
     }
 
+    pub fn pid(&self) -> u32 {
+        self.child.process_id().unwrap()
+    }
+
     /// Returns the text that is on the screen now.
     pub fn text(&self) -> String {
         self.drawn.lock().unwrap().screen().contents()

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_model::text::clean_lines;
 use serde::de::IgnoredAny;
 
-const LEVEL_KEYS: [&str; 4] = ["level", "severity", "lvl", "log.level"];
+const LEVEL_KEYS: [&str; 6] = ["level", "severity", "lvl", "log.level", "levelname", "level_name"];
 const MESSAGE_KEYS: [&str; 3] = ["message", "msg", "event"];
 
 /// Returns the readable form, with colour sequences, or `None` if the line is not a JSON object.
@@ -15,7 +15,16 @@ pub fn to_readable(line: &str) -> Option<String> {
     let level = take(&LEVEL_KEYS);
     let message = take(&MESSAGE_KEYS);
     let level = level.map(|level| {
-        let level = level.to_uppercase();
+        // Pino and Bunyan write numbers.
+        let level = match level.parse::<u8>() {
+            Ok(10..20) => "TRACE".to_owned(),
+            Ok(20..30) => "DEBUG".to_owned(),
+            Ok(30..40) => "INFO".to_owned(),
+            Ok(40..50) => "WARN".to_owned(),
+            Ok(50..60) => "ERROR".to_owned(),
+            Ok(60..70) => "FATAL".to_owned(),
+            _ => level.to_uppercase(),
+        };
         let colour = match level.get(..3) {
             Some("ERR" | "FAT" | "CRI" | "PAN") => 31,
             Some("WAR") => 33,

@@ -161,6 +161,10 @@ fn describe_action(app: &App, cmd: UiCommand, subject: Option<&RowSubject>) -> (
             "follow the log of its services",
             format!("logs --group {}", app.selected_group().unwrap_or_default()),
         ),
+        C::ShowFailures => {
+            let name = app.selected_group().unwrap_or(&service);
+            row("list failing requests", format!("logs {name} --access"))
+        }
         C::OpenDetail => row("open", String::new()),
         C::Alerts => row("list what needs attention", "alerts".to_owned()),
         C::Deploy => row("deploy a service", "deploy -f FILE".to_owned()),

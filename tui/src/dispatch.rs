@@ -9,7 +9,7 @@ use crate::action_menu::{build_menu, opens_directly};
 use crate::actions::backups::{ask_backup, pick_backup};
 use crate::actions::cluster::{ask_cancel, ask_quit, ask_silence, leave_cockpit};
 use crate::actions::edit::{edit_selection, write_spec};
-use crate::actions::logs::{save_log, search_logs, show_logs, show_moment_logs};
+use crate::actions::logs::{self, save_log, search_logs, show_logs, show_moment_logs};
 use crate::actions::{data, jobs, nodes, places, primaries, services, shell, versions};
 use crate::alerts::alert_picker;
 use crate::app::App;
@@ -18,6 +18,7 @@ use crate::commands::UiCommand;
 use crate::graphs::steering;
 use crate::location::{Pane, ScreenId};
 use crate::log_lines::SearchDirection;
+use crate::log_pane::SearchGoal;
 use crate::msg::{CockpitRequest, DemoAction, SimAction};
 use crate::navigation::{
     change_table, go_back, go_to_screen, half_page, move_cursor, move_focus, move_sideways,
@@ -258,21 +259,35 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::Follow => app.logs.toggle_following(),
         UiCommand::Search => {
             app.logs.cancel_search();
-            let before = app.logs.search.clone();
+            let before = app.logs.search.as_str().to_owned();
             app.popups.push(Popup::Prompt(Prompt {
                 kind: PromptKind::Search { before },
                 input: TextInput::default(),
             }));
         }
         UiCommand::FilterLog => {
-            let before = app.logs.filter.clone();
-            let input = TextInput::with_text(&app.logs.filter);
+            let before = app.logs.filter.words().to_owned();
+            let input = TextInput::with_text(&before);
             app.popups.push(Popup::Prompt(Prompt { kind: PromptKind::Filter { before }, input }));
         }
+        UiCommand::OlderError => search_logs(app, SearchGoal::Error, SearchDirection::Older),
+        UiCommand::NewerError => search_logs(app, SearchGoal::Error, SearchDirection::Newer),
+        UiCommand::LogTime => {
+            app.popups.push(Popup::Prompt(Prompt { kind: PromptKind::LogTime, input: TextInput::default() }));
+        }
+        UiCommand::LogLevel => app.logs.raise_level(),
+        UiCommand::MarkLine => app.logs.toggle_mark(),
+        UiCommand::CopyLines => {
+            let (what, text) = logs::describe_chosen_lines(app);
+            return copy_text(app, &what, text);
+        }
+        UiCommand::ShowRequests => return logs::toggle_requests(app),
+        UiCommand::ShowFailures => return logs::show_failures(app),
+        UiCommand::LinesOfMoment => return logs::show_lines_of_moment(app),
         UiCommand::WrapLog => app.logs.toggle_wrapping(),
         UiCommand::SaveLog => return save_log(app),
-        UiCommand::SearchNext => search_logs(app, SearchDirection::Older),
-        UiCommand::SearchPrevious => search_logs(app, SearchDirection::Newer),
+        UiCommand::SearchNext => search_logs(app, SearchGoal::Pattern, SearchDirection::Older),
+        UiCommand::SearchPrevious => search_logs(app, SearchGoal::Pattern, SearchDirection::Newer),
         UiCommand::Deploy => write_spec(app),
         UiCommand::Edit => return edit_selection(app, false),
         UiCommand::Variables => return edit_selection(app, true),

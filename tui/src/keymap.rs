@@ -8,7 +8,16 @@ use crate::commands;
 use crate::commands::{CommandEntry, UiCommand};
 
 /// An operator's file may be older than the keys of these commands, so they give way to it without a warning.
-const YIELDING: [UiCommand; 7] = [
+const YIELDING: [UiCommand; 16] = [
+    UiCommand::ShowFailures,
+    UiCommand::LinesOfMoment,
+    UiCommand::OlderError,
+    UiCommand::NewerError,
+    UiCommand::LogTime,
+    UiCommand::CopyLines,
+    UiCommand::ShowRequests,
+    UiCommand::LogLevel,
+    UiCommand::MarkLine,
     UiCommand::Backups,
     UiCommand::BackUp,
     UiCommand::Graphs,
@@ -177,8 +186,12 @@ fn parse_sequence(text: &str) -> Option<Vec<Chord>> {
 fn describe_conflict(a: &KeyBinding, b: &KeyBinding) -> Option<String> {
     let meet = a.keys.starts_with(&b.keys) || b.keys.starts_with(&a.keys);
     let same = a.entry.cmd == b.entry.cmd;
-    // In the past the key of the graphs shows the next node, and the graphs open by their name.
-    let is_intended = a.entry.cmd == UiCommand::PastNextNode && b.entry.cmd == UiCommand::Graphs;
+    // In the past the key of the graphs shows the next node, and the graphs open by their name. In a log, the key of
+    // the summary copies lines.
+    let is_intended = matches!(
+        (a.entry.cmd, b.entry.cmd),
+        (UiCommand::PastNextNode, UiCommand::Graphs) | (UiCommand::CopyLines, UiCommand::CopySummary)
+    );
     (meet && !same && !is_intended && a.entry.can_overlap(b.entry)).then(|| {
         let keys: Vec<String> = b.keys.iter().map(ToString::to_string).collect();
         format!(

@@ -36,6 +36,7 @@ mod keymap;
 mod location;
 mod log_lines;
 mod log_pane;
+mod logs;
 mod loss_text;
 mod memory;
 mod morning_text;
@@ -84,7 +85,14 @@ pub use deploy_messages::{
 pub use draw::{DrawResult, draw, paint_app};
 pub use feed::Feed;
 pub use hidden_input::HiddenInput;
-pub use log_lines::{HALF_PAGE_LINES, LinePosition, LogLine, LogPage, LogSearch, PageQuery, SearchDirection};
+pub use log_lines::{
+    HALF_PAGE_LINES, LinePosition, LogLine, LogPage, LogSearch, PageQuery, SearchDirection, name_requests,
+    show_entry,
+};
+pub use logs::entries::EntrySplitter;
+pub use logs::filter::LogFilter;
+pub use logs::levels::LogLevel;
+pub use logs::pattern::LogPattern;
 pub use memory::CockpitMemory;
 pub use msg::{
     ClusterConnection, CockpitRequest, DemoAction, DisplacedSlot, FenceForecast, ForecastLine, LogRequest,

@@ -4,6 +4,11 @@ use quorate_model::units::WallMs;
 use quorate_paint::json_lines::to_readable;
 use quorate_view::OutputLine;
 
+use crate::logs::entries::MAX_ENTRY_BYTES;
+use crate::logs::filter::LogFilter;
+use crate::logs::levels::LogLevel;
+use crate::logs::pattern::LogPattern;
+
 /// The lines of a page on each side of its centre.
 pub const HALF_PAGE_LINES: usize = 500;
 /// Longer lines are cut.
@@ -20,27 +25,50 @@ pub struct LogLine {
     pub at: Option<WallMs>,
     /// `None` for a remark of the cockpit.
     pub position: Option<LinePosition>,
-    /// The line, without its line ending.
+    /// The line without its line ending, or the lines of a stack trace.
     pub text: String,
 }
 
-impl LogLine {
-    /// Most lines are shown as they were written, so a search can pass over them without parsing.
-    pub fn may_show(written: &str, lowercase_text: &str) -> bool {
-        let is_plain = !written.contains('{') && written.bytes().all(|byte| matches!(byte, b' '..=b'~'));
-        !is_plain || written.to_lowercase().contains(lowercase_text)
-    }
+/// What stands in place of a slot for the requests that the fronts have received for a service.
+pub fn name_requests(service: &str) -> String {
+    format!("{service}/requests")
+}
 
-    /// True if the line, as it would be shown, passes the filter and has the text.
-    pub fn is_match(&self, filter: &str, text: &str) -> bool {
-        if filter.is_empty() && text.is_empty() {
-            return true;
-        }
-        if !Self::may_show(&self.text, &text.to_lowercase()) {
+impl LogLine {
+    /// True if the entry, as it would be shown, passes the filter and is what a search looks for.
+    pub fn is_match(&self, filter: &LogFilter, pattern: &LogPattern, level: LogLevel) -> bool {
+        if !filter.covers(self.at) {
             return false;
         }
+        // Most lines are shown as they were written, so a search can pass over them without parsing.
+        let is_plain = !self.text.trim_start().starts_with('{')
+            && self.text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+        if is_plain
+            && (!pattern.is_match(&self.text) || !LogLevel::may_reach(&self.text, level.max(filter.level)))
+        {
+            return false;
+        }
+        if pattern.is_empty() && level == LogLevel::Info && !filter.reads_text() {
+            return true;
+        }
         let shown = ShownLine::new(self.clone());
-        shown.contains(text) && shown.passes(filter)
+        shown.level >= level && pattern.is_match(&shown.output.text) && filter.passes(&shown)
+    }
+}
+
+/// The text that the cockpit shows for an entry: without colours, and with JSON rewritten for reading.
+pub fn show_entry(written: &str) -> String {
+    OutputLine::parse(to_readable(written).as_deref().unwrap_or(written)).text
+}
+
+impl LogLevel {
+    /// The level of a line or a stack trace, as it was written.
+    pub fn of_entry(text: &str) -> Self {
+        Self::read(&show_entry(text))
+    }
+
+    fn may_reach(plain: &str, wanted: Self) -> bool {
+        wanted == Self::Info || Self::read(plain) >= wanted
     }
 }
 
@@ -71,7 +99,9 @@ impl LinePosition {
 pub struct PageQuery {
     /// Slots and services.
     pub targets: Vec<String>,
-    pub filter: String,
+    /// The services whose requests are merged in.
+    pub requests_of: Vec<String>,
+    pub filter: LogFilter,
     /// The centre of the page, or where its search begins.
     pub from: LinePosition,
     pub search: Option<LogSearch>,
@@ -79,7 +109,9 @@ pub struct PageQuery {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogSearch {
-    pub text: String,
+    pub pattern: LogPattern,
+    /// The lowest level of a match.
+    pub level: LogLevel,
     pub direction: SearchDirection,
     /// The nearest match that the cockpit has itself. The search ends there, even if the node of that line has died.
     pub known_match: Option<LinePosition>,
@@ -113,6 +145,7 @@ pub(crate) struct ShownLine {
     pub at: Option<WallMs>,
     pub position: Option<LinePosition>,
     pub output: OutputLine,
+    pub level: LogLevel,
     /// The text as it was written, if that was JSON.
     pub json: Option<String>,
 }
@@ -121,7 +154,8 @@ impl ShownLine {
     pub fn new(line: LogLine) -> Self {
         let LogLine { slot, stderr, at, position, mut text } = line;
         let readable = if text.len() <= MAX_JSON_BYTES { to_readable(&text) } else { None };
-        if readable.is_none() && text.len() > MAX_LINE_BYTES {
+        let is_trace = text.len() <= MAX_ENTRY_BYTES && text.contains('\n');
+        if readable.is_none() && !is_trace && text.len() > MAX_LINE_BYTES {
             // For a line that was overwritten repeatedly, such as a progress bar, keep the last version.
             let from = text.rfind('\r').filter(|at| text.len() - at > 1).unwrap_or(0);
             text.drain(..from);
@@ -131,7 +165,13 @@ impl ShownLine {
             }
         }
         let output = OutputLine::parse(readable.as_ref().unwrap_or(&text));
-        Self { slot, stderr, at, position, output, json: readable.map(|_| text) }
+        let level = LogLevel::read(&output.text);
+        Self { slot, stderr, at, position, output, level, json: readable.map(|_| text) }
+    }
+
+    /// JSON as it was written, and any other text without its colours.
+    pub fn written_text(&self) -> &str {
+        self.json.as_ref().unwrap_or(&self.output.text)
     }
 
     /// Returns the approximate memory usage in bytes.
@@ -139,20 +179,5 @@ impl ShownLine {
         self.output.text.len()
             + self.json.as_ref().map_or(0, String::len)
             + self.output.colours.iter().map(|(_, colour)| 32 + colour.len()).sum::<usize>()
-    }
-
-    pub fn contains(&self, text: &str) -> bool {
-        self.output.text.to_lowercase().contains(&text.to_lowercase())
-    }
-
-    /// A filter has words that a line must have, and after `!` words that it must not have. The names of a line's
-    /// instance and service count as its words.
-    pub fn passes(&self, filter: &str) -> bool {
-        let service = self.slot.split('/').next();
-        let has = |word: &str| self.slot == word || service == Some(word) || self.contains(word);
-        filter.split_whitespace().all(|word| match word.strip_prefix('!') {
-            Some(word) => word.is_empty() || !has(word),
-            None => has(word),
-        })
     }
 }

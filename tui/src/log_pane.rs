@@ -4,9 +4,10 @@
 //! have gaps, since they begin with only the last lines of each instance on its current node. So scrolling back or
 //! searching asks for a page at once, and the next page replaces it before the cursor reaches its edge.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use quorate_model::text::clean_lines;
 use quorate_model::units::WallMs;
 use quorate_paint::format;
 use quorate_view::ClusterView;
@@ -14,6 +15,9 @@ use quorate_view::ClusterView;
 use crate::log_lines::{
     HALF_PAGE_LINES, LinePosition, LogLine, LogPage, LogSearch, PageQuery, SearchDirection, ShownLine,
 };
+use crate::logs::filter::LogFilter;
+use crate::logs::levels::LogLevel;
+use crate::logs::pattern::LogPattern;
 use crate::msg::LogRequest;
 use crate::rows;
 use crate::rows::RowSubject;
@@ -32,7 +36,13 @@ const SIDEWAYS_STEP: isize = 20;
 pub(crate) enum PagePurpose {
     Scroll,
     Jump(WallMs),
-    Search(SearchDirection),
+    Search(SearchGoal, SearchDirection),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SearchGoal {
+    Pattern,
+    Error,
 }
 
 #[derive(Debug, Default)]
@@ -51,6 +61,14 @@ pub(crate) struct LogPane {
     pub target: String,
     /// The slots and services whose pages can be read.
     pub sources: Vec<String>,
+    /// The services whose requests are merged in.
+    pub requests_of: Vec<String>,
+    /// Set while only the failing requests are shown: the services whose output is one key away.
+    pub behind_failures: Option<Vec<String>>,
+    /// True if the span of the filter is that of a release, and not the operator's choice.
+    pub is_of_release: bool,
+    /// The entries that the operator has marked, by their places.
+    pub marked: BTreeMap<LinePosition, Arc<ShownLine>>,
     pub page: Option<ShownPage>,
     /// The page that is wanted and has not arrived.
     pub wanted_page: Option<PagePurpose>,
@@ -66,15 +84,14 @@ pub(crate) struct LogPane {
     kept: VecDeque<Arc<ShownLine>>,
     /// The lines of the page, or else the live ones, that pass the filter.
     pub lines: VecDeque<Arc<ShownLine>>,
-    /// Words that a line must have, and after `!` words that it must not have.
-    pub filter: String,
+    pub filter: LogFilter,
     bytes: usize,
     /// The number of lines dropped to stay within the limits.
     pub dropped: u64,
     pub end_reason: Option<String>,
     /// The number of lines below the cursor.
     pub lines_below: usize,
-    pub search: String,
+    pub search: LogPattern,
     /// `None` while long lines are wrapped. Otherwise they are cut, and this many columns are hidden at the left.
     pub hidden_columns: Option<usize>,
 }
@@ -91,12 +108,29 @@ impl LogPane {
         };
     }
 
+    /// True if the nodes can be asked for more than the live lines.
+    pub fn has_pages(&self) -> bool {
+        !self.sources.is_empty() || !self.requests_of.is_empty()
+    }
+
+    /// Goes on with another stream of other sources, at the same time and with the same filter.
+    pub fn replace_stream(&mut self, stream: u64) {
+        let at = self.cursor_position().at;
+        let was_following = self.is_following();
+        self.stream = Some(stream);
+        self.kept.clear();
+        self.bytes = 0;
+        self.end_reason = None;
+        if was_following { self.follow() } else { self.jump_to(at) }
+    }
+
     pub fn is_following(&self) -> bool {
         self.lines_below == 0 && self.page.is_none()
     }
 
     pub fn follow(&mut self) {
         self.page = None;
+        self.filter.until = None;
         self.unread.clear();
         self.want_page(None);
         self.apply_filter();
@@ -130,9 +164,10 @@ impl LogPane {
 
     /// Shows the first line from this time on, once it has been read.
     pub fn jump_to(&mut self, at: WallMs) {
-        if self.sources.is_empty() {
+        if !self.has_pages() {
             return self.scroll_by(isize::MAX);
         }
+        let at = at.max(self.filter.since.unwrap_or_default());
         self.page = Some(ShownPage { centre: LinePosition::before(at), ..ShownPage::default() });
         self.apply_filter();
         self.want_page(Some(PagePurpose::Jump(at)));
@@ -140,7 +175,7 @@ impl LogPane {
 
     pub fn want_page(&mut self, purpose: Option<PagePurpose>) {
         self.searched_bytes = 0;
-        self.wanted_page = purpose.filter(|_| !self.sources.is_empty());
+        self.wanted_page = purpose.filter(|_| self.has_pages());
         self.page_request = None;
     }
 
@@ -158,17 +193,27 @@ impl LogPane {
         let (from, search) = match purpose {
             PagePurpose::Scroll => (from, None),
             PagePurpose::Jump(at) => (LinePosition::before(at), None),
-            PagePurpose::Search(direction) => {
-                let known_match = self.find_live_match(&from, direction);
-                (from, Some(LogSearch { text: self.search.clone(), direction, known_match }))
+            PagePurpose::Search(goal, direction) => {
+                let known_match = self.find_live_match(&from, goal, direction);
+                let (pattern, level) = match goal {
+                    SearchGoal::Pattern => (self.search.clone(), LogLevel::Info),
+                    SearchGoal::Error => (LogPattern::default(), LogLevel::Error),
+                };
+                (from, Some(LogSearch { pattern, level, direction, known_match }))
             }
         };
-        let query = PageQuery { targets: self.sources.clone(), filter: self.filter.clone(), from, search };
+        let (targets, requests_of) = (self.sources.clone(), self.requests_of.clone());
+        let query = PageQuery { targets, requests_of, filter: self.filter.clone(), from, search };
         Some(LogRequest::ReadPage { id, query })
     }
 
-    fn find_live_match(&self, from: &LinePosition, direction: SearchDirection) -> Option<LinePosition> {
-        let matches = self.kept.iter().filter(|line| self.is_search_match(line) && line.passes(&self.filter));
+    fn find_live_match(
+        &self,
+        from: &LinePosition,
+        goal: SearchGoal,
+        direction: SearchDirection,
+    ) -> Option<LinePosition> {
+        let matches = self.kept.iter().filter(|line| self.is_goal(goal, line) && self.filter.passes(line));
         let positions = matches.filter_map(|line| line.position.as_ref());
         match direction {
             SearchDirection::Older => positions.filter(|it| *it < from).max().cloned(),
@@ -182,13 +227,13 @@ impl LogPane {
         }
     }
 
-    /// Shows the page that was wanted. Returns the direction of its search if that has found nothing.
-    pub fn receive_page(&mut self, id: u64, page: LogPage) -> Option<SearchDirection> {
+    /// Shows the page that was wanted. Returns its search if that has found nothing.
+    pub fn receive_page(&mut self, id: u64, page: LogPage) -> Option<(SearchGoal, SearchDirection)> {
         self.page_request.take_if(|awaited| *awaited == id)?;
         self.is_reading = false;
         self.unread = page.unread;
         let centre = match (self.wanted_page.take()?, page.centre) {
-            (PagePurpose::Search(direction), None) => return Some(direction),
+            (PagePurpose::Search(goal, direction), None) => return Some((goal, direction)),
             (PagePurpose::Scroll, _) | (_, None) => self.cursor_position(),
             (_, Some(centre)) => centre,
         };
@@ -204,14 +249,17 @@ impl LogPane {
 
     pub fn append_lines(&mut self, lines: Vec<LogLine>, ended: Option<String>) {
         for line in lines.into_iter().map(ShownLine::new) {
+            if self.has_kept(&line) {
+                continue;
+            }
             self.bytes += line.size();
             let line = Arc::new(line);
             if let Some(page) = self.page.as_mut().filter(|page| !page.has_newer) {
-                page.has_newer = line.passes(&self.filter) && line.position.as_ref() > page.last_position();
+                page.has_newer = self.filter.passes(&line) && line.position.as_ref() > page.last_position();
             }
             insert_by_time(&mut self.kept, line.clone());
             if self.page.is_none()
-                && line.passes(&self.filter)
+                && self.filter.passes(&line)
                 && insert_by_time(&mut self.lines, line) < self.lines_below
             {
                 self.lines_below += 1;
@@ -219,7 +267,7 @@ impl LogPane {
         }
         while self.kept.len() > MAX_LINES || self.bytes > MAX_BYTES {
             let Some(gone) = self.kept.pop_front() else { break };
-            if let Some(at) = (self.page.is_none() && gone.passes(&self.filter))
+            if let Some(at) = (self.page.is_none() && self.filter.passes(&gone))
                 .then(|| self.lines.iter().position(|line| Arc::ptr_eq(line, &gone)))
                 .flatten()
             {
@@ -232,14 +280,87 @@ impl LogPane {
         self.end_reason = ended.or(self.end_reason.take());
     }
 
+    /// A slot that returns with a rollout sends its last lines again.
+    fn has_kept(&self, line: &ShownLine) -> bool {
+        let mut later =
+            self.kept.iter().rev().take_while(|other| other.at.is_none_or(|at| Some(at) >= line.at));
+        let is_old = self.kept.back().is_some_and(|last| last.at > line.at);
+        is_old && line.position.is_some() && later.any(|other| other.position == line.position)
+    }
+
     pub fn count_kept(&self) -> usize {
         self.kept.len()
     }
 
-    pub fn set_filter(&mut self, filter: &str) {
+    pub fn set_filter(&mut self, words: &str) {
+        self.change_filter(|filter| filter.set_words(words));
+    }
+
+    /// Shows only this span of time, from its beginning.
+    pub fn set_span(&mut self, since: WallMs, until: Option<WallMs>) {
+        (self.filter.since, self.filter.until) = (Some(since), until);
+        self.apply_filter();
+        self.jump_to(since);
+    }
+
+    /// Shows only warnings and errors, then only errors, and then everything again.
+    pub fn raise_level(&mut self) {
+        self.change_filter(|filter| {
+            filter.level = match filter.level {
+                LogLevel::Info => LogLevel::Warning,
+                LogLevel::Warning => LogLevel::Error,
+                LogLevel::Error => LogLevel::Info,
+            };
+        });
+        if self.filter.level > LogLevel::Info {
+            self.read_newest();
+        }
+    }
+
+    /// The live lines may have none of the few entries that a filter passes.
+    pub fn read_newest(&mut self) {
+        if self.page.is_none() && self.lines.is_empty() {
+            self.want_page(Some(PagePurpose::Scroll));
+        }
+    }
+
+    /// Takes back the last kind of restriction: the marks, or else the filter. Returns false if there is none.
+    pub fn clear_selection(&mut self) -> bool {
+        if !self.marked.is_empty() {
+            self.marked.clear();
+        } else if !self.filter.words().is_empty() {
+            self.set_filter("");
+        } else if !self.filter.is_empty() && self.behind_failures.is_none() && !self.is_of_release {
+            self.change_filter(|filter| *filter = LogFilter::default());
+        } else {
+            return false;
+        }
+        true
+    }
+
+    pub fn toggle_mark(&mut self) {
+        let Some(line) = self.lines.get(self.cursor()).cloned() else { return };
+        if let Some(position) = line.position.clone()
+            && self.marked.remove(&position).is_none()
+        {
+            self.marked.insert(position, line);
+        }
+    }
+
+    pub fn is_marked(&self, line: &ShownLine) -> bool {
+        line.position.as_ref().is_some_and(|position| self.marked.contains_key(position))
+    }
+
+    /// The marked entries, or else the one at the cursor, as they were written.
+    pub fn list_chosen_texts(&self) -> Vec<&str> {
+        let current = self.lines.get(self.cursor()).filter(|_| self.marked.is_empty());
+        self.marked.values().chain(current).map(|line| line.written_text()).collect()
+    }
+
+    fn change_filter(&mut self, change: impl FnOnce(&mut LogFilter)) {
         let position = self.cursor_position();
         let has_moved = self.wanted_page.is_none();
-        filter.clone_into(&mut self.filter);
+        change(&mut self.filter);
         let Some(page) = &mut self.page else { return self.follow() };
         // A half-typed filter must not lead the cursor away from the place at which the typing began.
         if has_moved {
@@ -252,7 +373,7 @@ impl LogPane {
     }
 
     fn apply_filter(&mut self) {
-        let passes = |line: &&Arc<ShownLine>| line.passes(&self.filter);
+        let passes = |line: &&Arc<ShownLine>| self.filter.passes(line);
         self.lines = match &self.page {
             Some(page) => page.lines.iter().filter(passes).cloned().collect(),
             None => self.kept.iter().filter(passes).cloned().collect(),
@@ -260,11 +381,12 @@ impl LogPane {
         self.lines_below = 0;
     }
 
-    /// Returns the lines that pass the filter as the content of a file, with JSON as it was written.
-    pub fn to_file_text(&self) -> String {
-        let lines = self.lines.iter().map(|line| {
+    /// Returns the marked entries, or else all that pass the filter, as lines of a file with their times and instances.
+    pub fn list_file_lines(&self) -> Vec<String> {
+        let all = self.lines.iter().filter(|_| self.marked.is_empty());
+        let lines = self.marked.values().chain(all).map(|line| {
             let at = line.at.map_or_else(|| "-".to_owned(), format::date_time);
-            format!("{at} {} {}\n", line.slot, format::clean(line.json.as_ref().unwrap_or(&line.output.text)))
+            format!("{at} {} {}\n", line.slot, clean_lines(line.written_text()))
         });
         lines.collect()
     }
@@ -273,7 +395,7 @@ impl LogPane {
     pub fn scroll_by(&mut self, by: isize) {
         let is_at_end = self.page.as_ref().is_none_or(|page| !page.has_newer && self.wanted_page.is_none());
         self.lines_below = self.lines_below.saturating_add_signed(by).min(self.lines.len().saturating_sub(1));
-        if by < 0 && self.lines_below == 0 && is_at_end {
+        if by < 0 && self.lines_below == 0 && is_at_end && self.filter.until.is_none() {
             return self.follow();
         }
         let needs_page = match &self.page {
@@ -303,16 +425,23 @@ impl LogPane {
     }
 
     pub fn is_search_match(&self, line: &ShownLine) -> bool {
-        !self.search.is_empty() && line.contains(&self.search)
+        !self.search.is_empty() && self.search.is_match(&line.output.text)
+    }
+
+    fn is_goal(&self, goal: SearchGoal, line: &ShownLine) -> bool {
+        match goal {
+            SearchGoal::Pattern => self.is_search_match(line),
+            SearchGoal::Error => line.level == LogLevel::Error,
+        }
     }
 
     /// Moves to the next match, or asks the nodes for it. Returns false if it is already known that there is none.
-    pub fn search_next(&mut self, direction: SearchDirection) -> bool {
-        if self.sources.is_empty() {
-            return self.move_to_match(direction);
+    pub fn search_next(&mut self, goal: SearchGoal, direction: SearchDirection) -> bool {
+        if !self.has_pages() {
+            return self.move_to_match(goal, direction);
         }
-        let purpose = Some(PagePurpose::Search(direction));
-        if self.page.is_some() && self.wanted_page.is_none() && self.move_to_match(direction) {
+        let purpose = Some(PagePurpose::Search(goal, direction));
+        if self.page.is_some() && self.wanted_page.is_none() && self.move_to_match(goal, direction) {
             return true;
         }
         if self.wanted_page != purpose {
@@ -323,19 +452,19 @@ impl LogPane {
 
     /// Returns false if the nodes were not being searched.
     pub fn cancel_search(&mut self) -> bool {
-        let is_searching = matches!(self.wanted_page, Some(PagePurpose::Search(_)));
+        let is_searching = matches!(self.wanted_page, Some(PagePurpose::Search(..)));
         if is_searching {
             self.want_page(None);
         }
         is_searching
     }
 
-    fn move_to_match(&mut self, direction: SearchDirection) -> bool {
+    fn move_to_match(&mut self, goal: SearchGoal, direction: SearchDirection) -> bool {
         let cursor = self.cursor();
         let found = match direction {
-            SearchDirection::Older => (0..cursor).rev().find(|at| self.is_search_match(&self.lines[*at])),
+            SearchDirection::Older => (0..cursor).rev().find(|at| self.is_goal(goal, &self.lines[*at])),
             SearchDirection::Newer => {
-                (cursor + 1..self.lines.len()).find(|at| self.is_search_match(&self.lines[*at]))
+                (cursor + 1..self.lines.len()).find(|at| self.is_goal(goal, &self.lines[*at]))
             }
         };
         if let Some(at) = found {
@@ -377,7 +506,11 @@ impl ShownPage {
 /// lines keep their order, even if its clock was set back.
 fn insert_by_time(lines: &mut VecDeque<Arc<ShownLine>>, line: Arc<ShownLine>) -> usize {
     let is_later = |other: &&Arc<ShownLine>| {
-        line.at.is_some() && other.slot != line.slot && other.at.is_none_or(|at| Some(at) > line.at)
+        let nodes = [&other.position, &line.position].map(|it| it.as_ref().map(|position| &position.node));
+        let is_elsewhere = matches!(nodes, [Some(one), Some(other)] if one != other);
+        line.at.is_some()
+            && (other.slot != line.slot || is_elsewhere)
+            && other.at.is_none_or(|at| Some(at) > line.at)
     };
     let after = lines.iter().rev().take_while(is_later).count();
     lines.insert(lines.len() - after, line);
@@ -385,66 +518,5 @@ fn insert_by_time(lines: &mut VecDeque<Arc<ShownLine>>, line: Arc<ShownLine>) ->
 }
 
 #[cfg(test)]
-mod tests {
-    use quorate_view::OutputLine;
-
-    use super::*;
-
-    fn line(text: &str) -> LogLine {
-        LogLine { slot: "web/0".into(), stderr: false, position: None, at: None, text: text.into() }
-    }
-
-    #[test]
-    fn the_buffer_is_bounded_and_says_what_it_let_go() {
-        let mut pane = LogPane::default();
-        pane.append_lines((0..MAX_LINES + 5).map(|n| line(&n.to_string())).collect(), None);
-        assert_eq!((pane.lines.len(), pane.dropped), (MAX_LINES, 5));
-        pane.append_lines((0..2_000).map(|_| line(&"x".repeat(1 << 20))).collect(), None);
-        assert!(pane.bytes <= MAX_BYTES);
-    }
-
-    #[test]
-    fn what_is_read_stays_put_while_new_lines_come() {
-        let mut pane = LogPane::default();
-        pane.append_lines(vec![line("one"), line("two"), line("three")], None);
-        pane.scroll_by(1);
-        pane.append_lines(vec![line("four")], None);
-        assert_eq!(pane.lines_below, 2, "`two` is still the last line on screen");
-        pane.search = "ONE".into();
-        assert!(pane.move_to_match(SearchDirection::Older));
-        assert_eq!(pane.lines_below, 3);
-        assert!(!pane.move_to_match(SearchDirection::Older));
-    }
-
-    #[test]
-    fn output_cannot_steer_the_terminal() {
-        let mut pane = LogPane::default();
-        pane.append_lines(vec![line("\u{1b}]52;c;evil\u{7}")], None);
-        assert_eq!(pane.lines[0].output, OutputLine::default());
-    }
-
-    #[test]
-    fn what_can_be_read_is_what_is_found() {
-        let mut pane = LogPane { search: "info request 7".into(), ..LogPane::default() };
-        pane.append_lines(
-            vec![line("\u{1b}[32mINFO\u{1b}[0m request 7"), line("\r 10%\r 20%"), line("x")],
-            None,
-        );
-        assert!(pane.move_to_match(SearchDirection::Older));
-        assert_eq!((pane.lines_below, pane.lines[1].output.text.as_str()), (2, " 20%"));
-        let progress = (0..1_000).map(|done| format!("\rloading {done}")).collect::<String>();
-        pane.append_lines(vec![line(&progress)], None);
-        assert_eq!(pane.lines[3].output.text, "loading 999");
-    }
-
-    #[test]
-    fn progress_counts_only_for_the_search_that_is_awaited() {
-        let mut pane = LogPane { page_request: Some(2), ..LogPane::default() };
-        for id in [1, 2, 2] {
-            pane.count_searched(id, 100);
-        }
-        assert_eq!(pane.searched_bytes, 200);
-        pane.want_page(None);
-        assert_eq!(pane.searched_bytes, 0);
-    }
-}
+#[path = "log_pane_tests.rs"]
+mod tests;

@@ -350,6 +350,8 @@ pub enum LogRequest {
         stream: u64,
         /// Each is a slot, as `SERVICE/ORDINAL`, all of `SERVICE`, or a run, as `JOB#RUN`.
         targets: Vec<String>,
+        /// The services whose requests are merged in, from the access logs of all fronts.
+        requests_of: Vec<String>,
         /// The most existing lines to send.
         tail: u32,
         follow: bool,

@@ -88,8 +88,8 @@ pub(crate) fn go_back(app: &mut App) {
     if app.location.screen == ScreenId::Logs && app.logs.cancel_search() {
         return;
     }
-    if app.location.screen == ScreenId::Logs && !app.logs.filter.is_empty() {
-        return app.logs.set_filter("");
+    if app.location.screen == ScreenId::Logs && app.logs.clear_selection() {
+        return;
     }
     if app.is_home() && app.board.close_group() {
         return app.refresh_board();

@@ -293,9 +293,17 @@ impl App {
             UiCommand::Filter | UiCommand::Sort | UiCommand::SortReverse | UiCommand::Mark => {
                 self.focused_table().is_some_and(|table| table.total_rows > 0)
             }
-            UiCommand::Follow | UiCommand::Search | UiCommand::SaveLog | UiCommand::WrapLog => {
-                !self.logs.lines.is_empty() || self.logs.page.is_some()
-            }
+            UiCommand::Follow
+            | UiCommand::Search
+            | UiCommand::SaveLog
+            | UiCommand::WrapLog
+            | UiCommand::LogLevel
+            | UiCommand::OlderError
+            | UiCommand::NewerError => !self.logs.lines.is_empty() || self.logs.page.is_some(),
+            UiCommand::MarkLine | UiCommand::CopyLines => !self.logs.lines.is_empty(),
+            UiCommand::ShowFailures => self.has_selected_site(),
+            UiCommand::ShowRequests => !self.list_sites_of_log().is_empty(),
+            UiCommand::LinesOfMoment => self.logs.behind_failures.is_some(),
             UiCommand::SearchNext | UiCommand::SearchPrevious => !self.logs.search.is_empty(),
             UiCommand::Restart | UiCommand::Migrate | UiCommand::Shell => view.standing.quorum && placed(),
             UiCommand::Switchover => {

@@ -24,7 +24,8 @@ use crate::peers::protocol::{
     AccessLogRequest, InstanceLogPiece, InstanceLogRequest, LogChunkReply, LogChunkRequest, decode_message,
 };
 
-const READ_BYTES: usize = 256 * 1024;
+/// Below the size from which the allocator maps fresh pages for each buffer.
+const READ_BYTES: usize = 240 * 1024;
 /// A search drops its stream at the end of each block, so whatever was read ahead is wasted.
 const CHUNKS_AHEAD: usize = 1;
 const POLL_INTERVAL: Duration = Duration::from_millis(150);

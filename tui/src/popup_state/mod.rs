@@ -90,6 +90,8 @@ pub(crate) enum PromptKind {
     Search {
         before: String,
     },
+    /// A time or a span in the log.
+    LogTime,
     Scale {
         services: Vec<ServiceName>,
         label: String,

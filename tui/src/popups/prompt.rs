@@ -8,12 +8,14 @@ use quorate_view::Severity;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
-use crate::actions::logs::search_logs;
+use crate::actions::logs::{choose_time, search_logs};
 use crate::actions::places::{confirm_line, run_line};
 use crate::actions::services::ask_scale;
 use crate::app::App;
 use crate::canvas::Canvas;
 use crate::log_lines::SearchDirection;
+use crate::log_pane::SearchGoal;
+use crate::logs::pattern::LogPattern;
 use crate::msg::CockpitRequest;
 use crate::popup_state::{Popup, Prompt, PromptKind};
 
@@ -22,7 +24,10 @@ pub(crate) fn on_key(app: &mut App, mut prompt: Prompt, key: KeyEvent) -> Vec<Co
         KeyCode::Esc => {
             let before = match &prompt.kind {
                 PromptKind::Filter { before } | PromptKind::Search { before } => before.clone(),
-                PromptKind::Scale { .. } | PromptKind::Argument(_) | PromptKind::Value(..) => {
+                PromptKind::Scale { .. }
+                | PromptKind::LogTime
+                | PromptKind::Argument(_)
+                | PromptKind::Value(..) => {
                     return Vec::new();
                 }
             };
@@ -46,6 +51,16 @@ pub(crate) fn on_key(app: &mut App, mut prompt: Prompt, key: KeyEvent) -> Vec<Co
 fn submit_prompt(app: &mut App, prompt: Prompt, chord: Chord) -> Vec<CockpitRequest> {
     match &prompt.kind {
         PromptKind::Filter { .. } => Vec::new(),
+        PromptKind::LogTime => {
+            if !prompt.input.text().trim().is_empty() && !choose_time(app, prompt.input.text()) {
+                app.show_notice(
+                    Severity::Warning,
+                    "type a time such as 14:30 or 10m, or a span such as 14:30..14:45",
+                );
+                app.popups.push(Popup::Prompt(prompt));
+            }
+            Vec::new()
+        }
         PromptKind::Argument(line) => {
             let mut line = line.clone();
             if let Some(last) = line.arguments.last_mut() {
@@ -61,7 +76,7 @@ fn submit_prompt(app: &mut App, prompt: Prompt, chord: Chord) -> Vec<CockpitRequ
             let is_there =
                 app.logs.lines.get(app.logs.cursor()).is_some_and(|line| app.logs.is_search_match(line));
             if !prompt.input.text().is_empty() && !is_there {
-                search_logs(app, SearchDirection::Older);
+                search_logs(app, SearchGoal::Pattern, SearchDirection::Older);
             }
             Vec::new()
         }
@@ -94,8 +109,8 @@ fn apply_while_typing(app: &mut App, prompt: &Prompt) {
             }
             app.refresh_tables();
         }
-        PromptKind::Search { .. } => app.logs.search = prompt.input.text().to_owned(),
-        PromptKind::Scale { .. } | PromptKind::Argument(_) | PromptKind::Value(..) => {}
+        PromptKind::Search { .. } => app.logs.search = LogPattern::new(prompt.input.text()),
+        PromptKind::Scale { .. } | PromptKind::LogTime | PromptKind::Argument(_) | PromptKind::Value(..) => {}
     }
 }
 
@@ -134,6 +149,9 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, prompt: &Prompt) {
             (label, "   enter continues, ctrl-u clears, esc cancels")
         }
         PromptKind::Search { .. } => ("search: ".to_owned(), "   enter finds older, n/N repeat, esc closes"),
+        PromptKind::LogTime => {
+            ("time: ".to_owned(), "   14:30 or 10m goes there; 14:30..14:45 or 1h.. shows only that")
+        }
         PromptKind::Scale { label, .. } => (label.clone(), "   enter continues, esc cancels"),
     };
     canvas.fill_area(bar, TextRole::Input);

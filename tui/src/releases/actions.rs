@@ -10,7 +10,7 @@ use quorate_view::{ServiceView, Severity};
 
 use super::state::ReleaseBrowser;
 use crate::actions::confirm::ask_confirmation;
-use crate::actions::logs::show_group_logs;
+use crate::actions::logs::show_release_logs;
 use crate::actions::versions::ask_project_rollback;
 use crate::app::App;
 use crate::commands::{Confirmation, UiCommand};
@@ -139,7 +139,7 @@ pub(crate) fn run_on_release(app: &mut App, cmd: UiCommand, by: Chord) -> Option
             app.queries.releases.marked.clear();
         }
         UiCommand::Mark => app.queries.releases.toggle_mark(),
-        UiCommand::ShowLogs => return Some(show_group_logs(app, project.as_str())),
+        UiCommand::ShowLogs => return Some(show_release_logs(app, project.as_str())),
         UiCommand::Rollback => {
             if let Err(why) = ask_way_back(app, &project, by) {
                 app.show_notice(Severity::Notice, format!("cannot go back: {why}"));

@@ -25,6 +25,9 @@ pub struct ReleaseList {
     pub items: Vec<ListedRelease>,
     /// The newest release that was done.
     pub current: Option<u64>,
+    /// The servers of that release that run another version now or are stopped, as the Compose file names them.
+    pub departed: Vec<String>,
+    pub has_all_departed: bool,
     /// True once the nodes have the images of the unfinished release.
     pub is_prepared: bool,
     /// True while it waits for the backup that it takes first.
@@ -38,8 +41,8 @@ pub struct ListedRelease {
     pub number: u64,
     /// `None` for a fate that only a later version of this program knows.
     pub fate: Option<ReleaseFate>,
-    /// The word that `quorate versions` has for its state.
-    pub state: &'static str,
+    /// The steps that are known to have run to their end, if the release has failed.
+    pub finished_steps: Vec<ServiceName>,
     pub at: WallMs,
     pub by: String,
     pub commit: Option<String>,

@@ -125,6 +125,7 @@ impl App {
             due.push(CockpitRequest::Logs(LogRequest::Open {
                 stream,
                 targets,
+                requests_of: Vec::new(),
                 tail: MAX_OUTPUT_LINES,
                 follow,
             }));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::ServiceName;
+use quorate_model::spec::ServiceRole;
 use quorate_state::{ReleaseFate, ReleaseTurn};
 use quorate_view::{ClusterView, InstanceState};
 
@@ -64,8 +65,14 @@ pub(crate) fn list_stages(list: &ReleaseList, release: &ListedRelease, view: &Cl
 fn describe_member(release: &ListedRelease, member: &ReleasedService, view: &ClusterView) -> StageRow {
     let service = view.services.get(&member.service);
     let is_paused = service.and_then(|it| it.rollout.as_ref()).is_some_and(|rollout| rollout.paused);
+    let is_step = member.is_step
+        || release.finished_steps.contains(&member.service)
+        || (member.turn.is_none() && service.is_some_and(|it| it.spec.role() == ServiceRole::Step));
     let (standing, word) = match member.turn {
         _ if release.failed_service.as_ref() == Some(&member.service) => (StageStanding::Failed, "failed"),
+        None if release.finished_steps.contains(&member.service) => (StageStanding::Done, "has run"),
+        // A step that reaches no data of the cluster leaves no trace of its run.
+        None if is_step => (StageStanding::Idle, "not undone"),
         None => (StageStanding::Idle, "as before"),
         Some(ReleaseTurn::Through) => (StageStanding::Done, "done"),
         Some(_) if is_paused => (StageStanding::Idle, "paused"),
@@ -84,6 +91,6 @@ fn describe_member(release: &ListedRelease, member: &ReleasedService, view: &Clu
         let wanted = service.replicas.wanted as usize;
         (healthy.count().min(wanted), wanted)
     });
-    let name = if member.is_step { format!("step {}", member.label) } else { member.label.clone() };
+    let name = if is_step { format!("step {}", member.label) } else { member.label.clone() };
     StageRow { name, standing, word, progress }
 }

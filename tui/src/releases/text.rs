@@ -1,6 +1,7 @@
 //! The lines below the list of releases: why one has failed, its choices, its stages and its changes.
 
 use quorate_model::access::Role;
+use quorate_model::ids::ServiceName;
 use quorate_paint::format;
 use quorate_paint::theme::TextRole;
 use quorate_state::ReleaseFate;
@@ -41,6 +42,9 @@ pub(crate) fn progress_lines(
         };
         lines.extend(wrap_lines(app, &format!("{lead}: {because}"), role, width));
     }
+    lines.extend(
+        describe_remains(list, release).iter().flat_map(|it| wrap_lines(app, it, TextRole::Warning, width)),
+    );
     if release.fate == Some(ReleaseFate::Held) {
         lines.extend(choice_lines(app, list, release, width));
     }
@@ -50,12 +54,30 @@ pub(crate) fn progress_lines(
     lines
 }
 
+/// Says what a failed release has left behind, or what no longer runs of the current one.
+fn describe_remains(list: &ReleaseList, release: &ListedRelease) -> Option<String> {
+    if list.current == Some(release.number) && !list.departed.is_empty() {
+        return Some(format!("Not running in this release now: {}.", list.departed.join(", ")));
+    }
+    let label = |step: &ServiceName| {
+        let member = release.members.iter().find(|member| member.service == *step);
+        member.map_or_else(|| step.to_string(), |member| member.label.clone())
+    };
+    match &Vec::from_iter(release.finished_steps.iter().map(label))[..] {
+        [] => None,
+        [step] => Some(format!("The step {step} has run, and its changes stay.")),
+        steps => Some(format!("The steps {} have run, and their changes stay.", steps.join(", "))),
+    }
+}
+
 fn choice_lines(app: &App, list: &ReleaseList, release: &ListedRelease, width: usize) -> Vec<Line<'static>> {
     let way_back = list.find_before(release.number);
     let reason = match (way_back, &list.irreversible) {
-        (None, _) => "Held, because there is no earlier release to return to.".to_owned(),
-        (_, Some(service)) => format!("Held, because the new version of {service} may have changed data."),
-        (_, None) => "Held, because the rollback was refused.".to_owned(),
+        (None, _) => "Not rolled back, because there is no earlier release to return to.".to_owned(),
+        (_, Some(service)) => {
+            format!("Not rolled back, because the new version of {service} may have changed data.")
+        }
+        (_, None) => "Not rolled back, because the rollback was refused.".to_owned(),
     };
     let back = way_back.filter(|_| list.irreversible.is_some()).map(|number| {
         (UiCommand::Rollback, format!("go back to release {number}; the data stay as they are"))

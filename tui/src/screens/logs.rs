@@ -1,5 +1,7 @@
 //! The log screen: the output of a service's instances, followed or paused, with search.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quorate_paint::format;
@@ -7,7 +9,7 @@ use quorate_paint::program_style::styled_parts;
 use quorate_paint::surface::split_top;
 use quorate_paint::theme::TextRole;
 use ratatui::layout::Rect;
-use ratatui::style::Style;
+use ratatui::style::{Modifier, Style};
 use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthChar;
 
@@ -16,9 +18,12 @@ use crate::canvas::Canvas;
 use crate::commands::UiCommand;
 use crate::log_lines::ShownLine;
 use crate::log_pane::{LogPane, PagePurpose};
+use crate::logs::levels::LogLevel;
 
 /// The name of a service is shown before each line up to this width, however narrow the screen is.
 const MIN_NAME_WIDTH: usize = 12;
+
+const MAX_FAILING_PAGES: usize = 5;
 
 /// Tell the services of one log apart. None of them is the colour of an error.
 const WRITER_ROLES: [TextRole; 4] = [TextRole::Notice, TextRole::Ok, TextRole::Title, TextRole::Dim];
@@ -41,8 +46,12 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
         return;
     }
     let name = canvas.labels.fit_text(&log.target, usize::from(area.width / 3));
-    let title = format!("[6] LOGS {name}: {}", describe_state(app));
-    let mut inner = canvas.draw_rule(area, &title, &describe_selection(log), true);
+    let kind = if log.behind_failures.is_some() { "FAILING REQUESTS" } else { "LOGS" };
+    let title = format!("[6] {kind} {name}: {}", describe_state(app));
+    let mut inner = canvas.draw_rule(area, &title, &describe_selection(app), true);
+    if log.behind_failures.is_some() && !log.lines.is_empty() {
+        inner = draw_failing_pages(canvas, inner, app);
+    }
     if !log.unread.is_empty() {
         let unread = format::name_some(&log.unread);
         let text = format!("{} The output kept by {unread} was not read.", canvas.glyphs().warning);
@@ -57,11 +66,14 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
     let height = usize::from(inner.height);
     let current = log.cursor();
     // The cursor is centred, so that the lines after it are visible.
-    let has_cursor = !log.is_following() || log.is_search_match(&log.lines[current]);
+    let has_cursor =
+        !log.is_following() || log.behind_failures.is_some() || log.is_search_match(&log.lines[current]);
     let wrap = |at: usize| {
         let mut rows = lay_out_line(canvas, app, &log.lines[at], inner);
         if has_cursor && at == current {
-            rows[0].spans[0] = canvas.styled_span(format!("{} ", canvas.glyphs().cursor), TextRole::Selected);
+            let mark = if log.is_marked(&log.lines[at]) { canvas.glyphs().marked } else { " " };
+            rows[0].spans[0] =
+                canvas.styled_span(format!("{}{mark}", canvas.glyphs().cursor), TextRole::Selected);
         }
         rows
     };
@@ -77,10 +89,32 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
     canvas.draw_lines(inner, &rows, 0);
 }
 
+/// Sums the shown requests up by their pages, and returns the room below that.
+fn draw_failing_pages(canvas: &mut Canvas<'_>, area: Rect, app: &App) -> Rect {
+    let mut counts: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
+    for line in &app.logs.lines {
+        // After the visitor's address, a request has its method, its page and its status.
+        *counts.entry(line.output.text.split(' ').skip(1).take(3).collect()).or_default() += 1;
+    }
+    let mut pages = Vec::from_iter(counts);
+    pages.sort_by_key(|(_, count)| Reverse(*count));
+    pages.truncate(usize::from(area.height / 4).clamp(1, MAX_FAILING_PAGES));
+    for (row, (page, count)) in (0..).zip(&pages) {
+        canvas.draw_text(
+            area,
+            row,
+            &format!("{count:>7} x {}", format::clean(&page.join(" "))),
+            TextRole::Critical,
+        );
+    }
+    let hint = app.keymap.fill_keys("{lines-of-moment} shows what the application wrote at that moment");
+    canvas.draw_rule(split_top(area, pages.len() as u16).1, "requests", &hint, false)
+}
+
 fn describe_state(app: &App) -> String {
     let log = &app.logs;
     let place = match (log.wanted_page, &log.page, &log.end_reason) {
-        (Some(PagePurpose::Search(_)), ..) => {
+        (Some(PagePurpose::Search(..)), ..) => {
             let progress = match log.searched_bytes {
                 0 => String::new(),
                 bytes => format!(", {} read", format::byte_size(bytes)),
@@ -102,9 +136,10 @@ fn describe_state(app: &App) -> String {
     format!("{place} ({} follows)", app.keymap.name_key(UiCommand::Follow))
 }
 
-fn describe_selection(log: &LogPane) -> String {
+fn describe_selection(app: &App) -> String {
+    let log = &app.logs;
     let mut parts = Vec::new();
-    match (&log.page, log.filter.as_str()) {
+    match (&log.page, log.filter.words()) {
         (Some(_), "") => {}
         (Some(_), filter) => parts.push(format!("lines with {filter:?}")),
         (None, "") => parts.push(format::count_noun(log.lines.len(), "line")),
@@ -112,20 +147,36 @@ fn describe_selection(log: &LogPane) -> String {
             parts.push(format!("{} of {} lines with {filter:?}", log.lines.len(), log.count_kept()));
         }
     }
-    if log.dropped > 0 && log.sources.is_empty() {
+    match log.filter.level {
+        LogLevel::Warning => parts.push("only warnings and errors".to_owned()),
+        LogLevel::Error if log.behind_failures.is_none() => parts.push("only errors".to_owned()),
+        LogLevel::Error | LogLevel::Info => {}
+    }
+    match [log.filter.since, log.filter.until].map(|at| at.map(|at| app.clock.clock_time(at))) {
+        [Some(since), Some(until)] => parts.push(format!("{since} to {until}")),
+        [Some(since), None] => parts.push(format!("since {since}")),
+        [None, _] => {}
+    }
+    if !log.marked.is_empty() {
+        parts.push(format!("{} marked", log.marked.len()));
+    }
+    if log.dropped > 0 && !log.has_pages() {
         parts.push(format!("{} older dropped", log.dropped));
     }
     if !log.search.is_empty() {
-        parts.push(format!("search {:?}", log.search));
+        parts.push(format!("search {:?}", log.search.as_str()));
     }
     parts.extend(log.hidden_columns.map(|hidden| format!("not wrapped, from column {}", hidden + 1)));
     parts.join(", ")
 }
 
 fn explain_emptiness(log: &LogPane) -> &'static str {
-    let has_unread_pages = log.page.is_none() && !log.sources.is_empty();
+    let has_unread_pages = log.page.is_none() && log.has_pages();
     match (log.filter.is_empty(), has_unread_pages) {
         _ if log.wanted_page.is_some() => "",
+        _ if log.behind_failures.is_some() && log.filter.words().is_empty() => {
+            "  no request has failed in the access logs that the fronts have kept"
+        }
         (false, true) => "  no recent line passes the filter; {up} reads older ones",
         (false, false) => "  no line passes the filter",
         (true, _) if log.page.is_some() => "  no output was found",
@@ -140,8 +191,12 @@ fn label_writer(canvas: &Canvas<'_>, log: &LogPane, slot: &str, width: u16) -> (
     let Some((service, ordinal)) = slot.split_once('/') else {
         return (canvas.labels.shorten_names(slot, room), TextRole::Dim);
     };
+    // The requests of a service stand beside its instances, whose numbers are shorter.
+    let ordinal =
+        format!("{ordinal:<width$}", width = if log.requests_of.is_empty() { 0 } else { "requests".len() });
     if log.sources.len() <= 1 {
-        return (if service.len() > room { format!("/{ordinal}") } else { slot.to_owned() }, TextRole::Dim);
+        let slot = format!("{service}/{ordinal}");
+        return (if service.len() > room { format!("/{ordinal}") } else { slot }, TextRole::Dim);
     }
     let prefix = format!("{}-", log.target);
     let longest = log.sources.iter().map(String::len).max().unwrap_or(0);
@@ -158,26 +213,39 @@ fn label_writer(canvas: &Canvas<'_>, log: &LogPane, slot: &str, width: u16) -> (
 /// Returns the rows of an output line, prefixed with its instance if the log covers a whole service.
 fn lay_out_line(canvas: &Canvas<'_>, app: &App, line: &ShownLine, area: Rect) -> Vec<Line<'static>> {
     let log = &app.logs;
-    let role = if log.is_search_match(line) {
-        TextRole::Accent
-    } else if line.stderr {
-        TextRole::Warning
-    } else {
-        TextRole::Base
+    let role = match line.level {
+        LogLevel::Error => TextRole::Critical,
+        LogLevel::Warning => TextRole::Warning,
+        LogLevel::Info if line.stderr => TextRole::Warning,
+        LogLevel::Info => TextRole::Base,
     };
-    let mark = if line.stderr { "! " } else { "  " };
-    let mut head = vec![canvas.styled_span(mark, TextRole::Warning)];
+    let glyphs = canvas.glyphs();
+    let sign = match line.level {
+        LogLevel::Error => glyphs.critical,
+        LogLevel::Warning => glyphs.warning,
+        LogLevel::Info if line.stderr => "!",
+        LogLevel::Info => " ",
+    };
+    let mark = if log.is_marked(line) { glyphs.marked } else { " " };
+    let mut head = vec![canvas.styled_span(format!("{sign}{mark}"), role)];
     head.extend(
         line.at.map(|at| canvas.styled_span(format!("{} ", app.clock.clock_time(at)), TextRole::Dim)),
     );
-    if !log.target.contains('/') {
+    if (!log.target.contains('/') || !log.requests_of.is_empty()) && log.behind_failures.is_none() {
         let (label, role) = label_writer(canvas, log, &line.slot, area.width);
         head.push(canvas.styled_span(format!("{label} "), role));
     }
     let indent = head.iter().map(Span::width).sum::<usize>();
     let room = usize::from(area.width).saturating_sub(indent).max(1);
     let parts = styled_parts(&line.output, canvas.style_for(role), canvas.theme.color_depth());
-    let chars = parts.iter().flat_map(|(text, style)| text.chars().map(move |c| (c, *style)));
+    let shown = String::from_iter(parts.iter().map(|(text, _)| &**text));
+    let found = Vec::from_iter(log.search.find_all(&shown));
+    let highlight = canvas.style_for(TextRole::Accent).add_modifier(Modifier::REVERSED);
+    let styles = parts.iter().flat_map(|(text, style)| text.chars().map(move |_| *style));
+    let chars = shown.char_indices().zip(styles).map(|((at, c), style)| {
+        let next = found.get(found.partition_point(|range| range.end <= at));
+        (c, if next.is_some_and(|range| range.contains(&at)) { highlight } else { style })
+    });
     if let Some(hidden) = log.hidden_columns {
         head.extend(to_spans(&cut_row(chars, hidden, room)));
         return vec![Line::from(head)];
@@ -186,7 +254,9 @@ fn lay_out_line(canvas: &Canvas<'_>, app: &App, line: &ShownLine, area: Rect) ->
     let ranges = break_rows(&chars, room);
     // One huge line must leave room for the lines around it.
     let max_rows = (usize::from(area.height) * 2 / 3).max(3);
-    let shown = if ranges.len() > max_rows { max_rows - 1 } else { ranges.len() };
+    // The end of a stack trace may name the exception, so the rows are left out in its middle.
+    let last_rows = if ranges.len() > max_rows && shown.contains('\n') { (max_rows - 1) / 2 } else { 0 };
+    let shown = if ranges.len() > max_rows { max_rows - 1 - last_rows } else { ranges.len() };
     let blank = || vec![Span::raw(" ".repeat(indent))];
     let mut rows = Vec::new();
     for range in &ranges[..shown] {
@@ -195,11 +265,14 @@ fn lay_out_line(canvas: &Canvas<'_>, app: &App, line: &ShownLine, area: Rect) ->
         rows.push(Line::from(spans));
     }
     if shown < ranges.len() {
-        let rest = format::count_noun(ranges.len() - shown, "more row");
-        let key = app.keymap.name_key(UiCommand::WrapLog);
-        let note = format!("{} {rest}; {key} scrolls sideways", canvas.glyphs().cut);
+        let rest = format::count_noun(ranges.len() - shown - last_rows, "more row");
+        let way = if last_rows > 0 { "{copy-lines} copies them all" } else { "{wrap} scrolls sideways" };
+        let note = format!("{} {rest}; {}", canvas.glyphs().cut, app.keymap.fill_keys(way));
         head.push(canvas.styled_span(note, TextRole::Dim));
         rows.push(Line::from(head));
+    }
+    for range in &ranges[ranges.len() - last_rows..] {
+        rows.push(Line::from([blank(), to_spans(&chars[range.clone()])].concat()));
     }
     rows
 }

@@ -5,7 +5,7 @@ use quorate_paint::format;
 use quorate_paint::surface::{indent_area, split_left, split_top};
 use quorate_paint::theme::TextRole;
 use quorate_state::ReleaseFate;
-use quorate_view::{ClusterView, operator_name};
+use quorate_view::{ClusterView, VerdictWord, operator_name};
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 use unicode_width::UnicodeWidthStr;
@@ -106,21 +106,42 @@ fn explain_empty_list(app: &App) -> String {
     }
 }
 
+/// The sign and the words for a release. Only one that really runs gets the check mark.
+fn describe_state(
+    app: &App,
+    view: &ClusterView,
+    browser: &ReleaseBrowser,
+    release: &ListedRelease,
+) -> (&'static str, &'static str, TextRole) {
+    let glyphs = app.theme.glyphs;
+    let is_down = || {
+        let mut members =
+            view.services.values().filter(|it| it.group.is_some() && it.group == browser.project);
+        members.any(|service| service.verdict.word == VerdictWord::Down)
+    };
+    match (browser.list.as_ref().filter(|list| list.current == Some(release.number)), release.fate) {
+        (Some(list), _) if list.has_all_departed => (" ", "last good", TextRole::Base),
+        (Some(list), _) if !list.departed.is_empty() => (glyphs.notice, "runs in part", TextRole::Notice),
+        (Some(_), _) if !app.is_certain(view) => ("?", "current", TextRole::Inferred),
+        (Some(_), _) if is_down() => (glyphs.critical, "current, down", TextRole::Critical),
+        (Some(_), _) => (glyphs.ok, "current", TextRole::Ok),
+        (None, Some(ReleaseFate::Running)) => (glyphs.arrow, "running", TextRole::Notice),
+        (None, Some(ReleaseFate::Held)) => (glyphs.critical, "failed, not rolled back", TextRole::Critical),
+        (None, Some(ReleaseFate::TakenBack)) => (glyphs.warning, "rolled back", TextRole::Warning),
+        (None, Some(ReleaseFate::Done)) => (" ", "done", TextRole::Dim),
+        (None, Some(ReleaseFate::Replaced)) => (" ", "replaced", TextRole::Dim),
+        (None, None) => (" ", "unknown", TextRole::Dim),
+    }
+}
+
 fn list_cells(
     app: &App,
     view: &ClusterView,
+    browser: &ReleaseBrowser,
     release: &ListedRelease,
-    is_current: bool,
 ) -> [(String, TextRole); 5] {
     let glyphs = app.theme.glyphs;
-    let (glyph, role) = match release.fate {
-        _ if is_current && app.is_certain(view) => (glyphs.ok, TextRole::Ok),
-        _ if is_current => ("?", TextRole::Inferred),
-        Some(ReleaseFate::Running) => (glyphs.arrow, TextRole::Notice),
-        Some(ReleaseFate::Held) => (glyphs.critical, TextRole::Critical),
-        Some(ReleaseFate::TakenBack) => (glyphs.warning, TextRole::Warning),
-        Some(ReleaseFate::Done | ReleaseFate::Replaced) | None => (" ", TextRole::Dim),
-    };
+    let (glyph, state, role) = describe_state(app, view, browser, release);
     let age = match view.at.0.saturating_sub(release.at.0) / 60_000 {
         0 => "just now".to_owned(),
         minutes @ 1..60 => format!("{minutes} min ago"),
@@ -130,7 +151,7 @@ fn list_cells(
     let fit = |text: &str| format::fit_width(&format::clean(text), usize::from(app.size.0 / 8), glyphs.cut);
     [
         (format!("{:>3}", release.number), TextRole::Title),
-        (format!("{glyph} {}", release.state), role),
+        (format!("{glyph} {state}"), role),
         (age, TextRole::Base),
         (fit(operator_name(&release.by)), TextRole::Base),
         (fit(release.commit.as_deref().unwrap_or_default()), TextRole::Dim),
@@ -138,10 +159,8 @@ fn list_cells(
 }
 
 fn draw_list(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView, browser: &ReleaseBrowser) {
-    let current = browser.list.as_ref().and_then(|list| list.current);
     let releases = browser.items();
-    let rows =
-        Vec::from_iter(releases.iter().map(|it| list_cells(app, view, it, Some(it.number) == current)));
+    let rows = Vec::from_iter(releases.iter().map(|it| list_cells(app, view, browser, it)));
     let mut rest = indent_area(area, MARGIN);
     let mut columns = Vec::new();
     for (at, header) in HEADERS.iter().enumerate() {

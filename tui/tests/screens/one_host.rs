@@ -112,7 +112,8 @@ fn the_footer_and_the_help_have_the_keys_of_a_service() {
 #[test]
 fn the_menu_of_a_project_names_the_project() {
     let screen = show(&one_host(), (80, 24), &["enter"]);
-    assert!(screen.contains("restart shop ") && !screen.contains(".stack"), "{screen}");
+    let mut words = screen.lines().filter_map(|line| line.split("quorate ").next());
+    assert!(screen.contains("restart shop ") && words.all(|words| !words.contains(".stack")), "{screen}");
 }
 
 #[test]

@@ -232,7 +232,8 @@ fn logs_are_merged_by_time_filtered_and_saved() {
         cockpit.take(Msg::LogLines { stream, lines: lines.map(line).into(), ended: None });
     }
     let screen = cockpit.screen();
-    let shown: Vec<&str> = screen.lines().filter_map(|line| line.strip_prefix("  02:12:5")).collect();
+    let shown: Vec<&str> =
+        screen.lines().filter_map(|line| line.strip_prefix([' ', '✗'])?.strip_prefix(" 02:12:5")).collect();
     assert_eq!(
         shown,
         ["3Z web/0 first", "4Z web/1 second", "5Z web/0 ERROR third user=7", "6Z web/1 fourth"]
