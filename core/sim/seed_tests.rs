@@ -177,3 +177,20 @@ fn a_node_that_has_shut_down_beside_its_clone_says_how_it_returns() {
     let outcome = run(7_000_001_782, &SimOptions { site: true, ..SimOptions::default() });
     assert_eq!(outcome.violations.first(), None);
 }
+
+/// Each of these worlds has shown a fault that no other test covers.
+#[test]
+fn worlds_that_once_broke_an_invariant_stay_clean() {
+    let worlds = [
+        (17_179_900_382, "a restore to before a step that was changed alone"),
+        (17_179_901_060, "a replaced database, and a node whose clock is behind"),
+        (17_179_901_231, "an older copy while the displaced data are on a replaced disk"),
+        (17_179_901_009, "a node that replays an old recovery"),
+        (17_179_902_979, "the end of a run that is due when a move is called off"),
+        (17_179_903_396, "a copy that is chosen in the entry that answers a restore"),
+    ];
+    for (seed, about) in worlds {
+        let outcome = run(seed, &SimOptions { site: u64::is_multiple_of(seed, 2), ..SimOptions::default() });
+        assert!(outcome.violations.is_empty(), "{about}: {:?}", outcome.violations);
+    }
+}

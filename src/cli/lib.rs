@@ -29,6 +29,7 @@ mod exec;
 pub mod explain;
 mod fence;
 pub mod fetch;
+mod former_logs;
 mod front_wait;
 mod graphs;
 mod groups;

@@ -22,6 +22,7 @@ use crate::args::parse_count;
 use crate::batch::{fetch_services, require_members, suggest_group};
 use crate::client::{ApiClient, write_call};
 use crate::fetch::{fetch_local_table, fetch_selection};
+use crate::former_logs::list_places;
 use crate::log_filter::{FilterArgs, RecordSieve, parse_time};
 use crate::log_printer::{LineFormat, LogPrinter};
 use crate::output_format::{OutputFormat, print, print_bytes, print_json, print_note};
@@ -88,6 +89,17 @@ impl LogsArgs {
         }
     }
 
+    fn request_history(&self, slot: &str, access_of: &str) -> LogsRequest {
+        let near_words = self.filter.list_needed_words();
+        LogsRequest { near_words, search_end: u64::MAX, ..self.request(slot, access_of) }
+    }
+
+    /// A search that passed over former instances would wrongly say that nothing had happened.
+    fn is_search(&self) -> bool {
+        let is_limited = self.tail > 0 || self.follow || self.access || self.node.is_some();
+        !is_limited && (!self.filter.is_empty() || self.since.is_some())
+    }
+
     fn counts_here(&self) -> bool {
         self.tail > 0 && (!self.filter.is_empty() || self.since.is_some())
     }
@@ -138,7 +150,10 @@ async fn print_output(client: &mut ApiClient, args: &LogsArgs, names: &[String])
     };
     let is_plain =
         output == OutputFormat::Table && !args.timestamps && args.filter.is_empty() && !args.counts_here();
+    let slots = Vec::from_iter(logs.iter().map(|(slot, _)| slot.clone()));
+    let former = if args.is_search() { open_former(client, args, &slots).await } else { Vec::new() };
     if let [(slot, _)] = logs.as_slice()
+        && former.is_empty()
         && is_plain
         && !args.access
         && !std::io::stdout().is_terminal()
@@ -158,6 +173,7 @@ async fn print_output(client: &mut ApiClient, args: &LogsArgs, names: &[String])
         open_readers(client, args, logs).await?
     };
     let name_width = readers.iter().map(|reader| reader.slot.len()).max().filter(|_| readers.len() > 1);
+    readers.extend(former);
     let format = LineFormat {
         is_json: output == OutputFormat::Json,
         timestamps: args.timestamps,
@@ -377,9 +393,7 @@ async fn open_readers(
     let mut readers = Vec::new();
     let mut refused = Vec::new();
     for (slot, access_of) in logs {
-        let near_words = args.filter.list_needed_words();
-        let request = LogsRequest { near_words, search_end: u64::MAX, ..args.request(&slot, &access_of) };
-        match call_logs(client, &request).await {
+        match call_logs(client, &args.request_history(&slot, &access_of)).await {
             Ok(stream) => readers.push(SlotReader::new(slot, access_of, Some(stream))),
             Err(error) => refused.push((slot, error)),
         }
@@ -388,6 +402,31 @@ async fn open_readers(
         print_note(&note);
     }
     Ok(readers)
+}
+
+/// Opens a reader for each other place at which the services of these slots have left output.
+async fn open_former(client: &mut ApiClient, args: &LogsArgs, slots: &[String]) -> Vec<SlotReader> {
+    let mut present = BTreeSet::new();
+    for slot in slots {
+        let last = LogsRequest { slot: slot.clone(), tail: 1, ..LogsRequest::default() };
+        present.extend(read_first(client, &last).await.map(|part| (slot.clone(), part.node)));
+    }
+    let mut readers = Vec::new();
+    for (slot, node) in list_places(client, slots, &args.slots).await {
+        let last = LogsRequest { slot: slot.clone(), node: node.clone(), tail: 1, ..LogsRequest::default() };
+        if present.contains(&(slot.clone(), node.clone())) || read_first(client, &last).await.is_none() {
+            continue;
+        }
+        if let Ok(stream) = call_logs(client, &LogsRequest { node, ..args.request_history(&slot, "") }).await
+        {
+            readers.push(SlotReader::new(slot, String::new(), Some(stream)));
+        }
+    }
+    readers
+}
+
+async fn read_first(client: &mut ApiClient, request: &LogsRequest) -> Option<LogsResponse> {
+    call_logs(client, request).await.ok()?.message().await.ok()?
 }
 
 fn explain_omissions(mut refused: Vec<(String, ApiError)>, opened: usize) -> Result<Vec<String>, ApiError> {

@@ -55,6 +55,10 @@ impl EntryReader {
         self.open.is_some() && self.splitter.may_grow()
     }
 
+    pub fn has_unfinished_line(&self) -> bool {
+        !self.cutter.unfinished().is_empty()
+    }
+
     pub fn take_open(&mut self) -> Option<LogLine> {
         self.open.take()
     }

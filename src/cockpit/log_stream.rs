@@ -20,6 +20,8 @@ use crate::view_stream::AttachedNode;
 
 /// How long an error waits for the stack trace that may follow it. A node looks for new output a little more often.
 const TRACE_PATIENCE: Duration = Duration::from_millis(250);
+/// How long a line without an end waits for its rest, as after `Waiting for the database...`.
+const LINE_PATIENCE: Duration = Duration::from_secs(2);
 /// In a larger cluster, only scrolling and searching find the output of former instances.
 const MAX_FORMER_READS: usize = 64;
 const FORMER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -212,9 +214,13 @@ async fn read_logs(
     let mut stream =
         ServiceServiceClient::new(channel).logs(request).await.map_err(to_api_error)?.into_inner();
     loop {
-        let patience = if progress.reader.may_grow() { TRACE_PATIENCE } else { Duration::MAX };
+        let patience = match (progress.reader.may_grow(), progress.reader.has_unfinished_line()) {
+            (true, _) => TRACE_PATIENCE,
+            (false, true) => LINE_PATIENCE,
+            (false, false) => Duration::MAX,
+        };
         let Ok(received) = timeout(patience, stream.message()).await else {
-            send(progress.reader.take_open().into_iter().collect());
+            send(progress.reader.take_open().map_or_else(|| progress.reader.finish(), |open| vec![open]));
             continue;
         };
         let Some(answer) = received.map_err(to_api_error)? else { break };

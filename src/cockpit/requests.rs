@@ -235,7 +235,7 @@ impl RequestSender {
             }
             CockpitRequest::Logs(LogRequest::ReadPage { id, query }) => {
                 self.log_page = Some(AbortOnDropHandle::new(tokio::spawn(log_pages::send_page(
-                    attached, query, id, feed,
+                    attached, *query, id, feed,
                 ))));
             }
             CockpitRequest::Logs(LogRequest::CancelPage) => drop(self.log_page.take()),

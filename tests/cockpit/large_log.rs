@@ -1,10 +1,13 @@
-//! The log viewer on a log that is far larger than what it holds in memory. `QUORATE_MEGABYTES` sets its size.
+//! Searches of logs: on other nodes, and in a log that is far larger than what the cockpit holds in memory.
+//! `QUORATE_MEGABYTES` sets the size of that log.
 
 use std::fs::{self, OpenOptions};
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+
+use quorate_rig::wait::await_some;
 
 use super::attached::{ESC, HeadlessDemo};
 use super::screen::Screen;
@@ -88,4 +91,18 @@ fn a_search_finds_a_whole_trace_far_back_in_bounded_memory_and_can_be_cancelled(
     assert!(after < before + 32, "{before} MiB before the searches, {after} MiB after them");
     let errors = demo.run(&["logs", "large", "-E", "coupon-47[0-9]+", "--level", "error", "-n", "4"]);
     assert_eq!(errors, NEEDLE);
+}
+
+#[test]
+fn a_search_of_the_command_line_reads_the_node_that_an_instance_has_left() {
+    let demo = HeadlessDemo::start();
+    let file = Path::new(&demo.dir).join("mover.yaml");
+    fs::write(&file, "name: mover\nspec: {command: [sh, -c, 'echo begun; exec sleep 3600']}\n").unwrap();
+    demo.run(&["deploy", "-f", file.to_str().unwrap(), "--wait"]);
+    demo.run(&["migrate", "mover", "--wait"]);
+    await_some("both runs are found", || {
+        let found = demo.run(&["logs", "mover", "--grep", "begun"]);
+        if found == "begun\nbegun\n" { Ok(()) } else { Err(found) }
+    });
+    assert_eq!(demo.run(&["logs", "mover"]), "begun\n");
 }

@@ -52,7 +52,7 @@ impl LogLine {
             return true;
         }
         let shown = ShownLine::new(self.clone());
-        shown.level >= level && pattern.is_match(&shown.output.text) && filter.passes(&shown)
+        shown.level >= level && shown.has(pattern) && filter.passes(&shown)
     }
 }
 
@@ -146,38 +146,63 @@ pub(crate) struct ShownLine {
     pub position: Option<LinePosition>,
     pub output: OutputLine,
     pub level: LogLevel,
-    /// The text as it was written, if that was JSON.
-    pub json: Option<String>,
+    pub rewriting: Rewriting,
+}
+
+/// How the shown text differs from the written one.
+#[derive(Debug)]
+pub(crate) enum Rewriting {
+    None,
+    Json(String),
+    /// The longer text, without its colours.
+    Cut(String),
 }
 
 impl ShownLine {
     pub fn new(line: LogLine) -> Self {
         let LogLine { slot, stderr, at, position, mut text } = line;
         let readable = if text.len() <= MAX_JSON_BYTES { to_readable(&text) } else { None };
+        let mut rewriting = Rewriting::None;
         let is_trace = text.len() <= MAX_ENTRY_BYTES && text.contains('\n');
         if readable.is_none() && !is_trace && text.len() > MAX_LINE_BYTES {
             // For a line that was overwritten repeatedly, such as a progress bar, keep the last version.
             let from = text.rfind('\r').filter(|at| text.len() - at > 1).unwrap_or(0);
             text.drain(..from);
             if text.len() > MAX_LINE_BYTES {
+                rewriting =
+                    Rewriting::Cut(OutputLine::parse(&text[..text.floor_char_boundary(MAX_JSON_BYTES)]).text);
                 text.truncate(text.floor_char_boundary(MAX_LINE_BYTES));
                 text.push_str(CUT_NOTE);
             }
         }
         let output = OutputLine::parse(readable.as_ref().unwrap_or(&text));
         let level = LogLevel::read(&output.text);
-        Self { slot, stderr, at, position, output, level, json: readable.map(|_| text) }
+        let rewriting = if readable.is_some() { Rewriting::Json(text) } else { rewriting };
+        Self { slot, stderr, at, position, output, level, rewriting }
     }
 
     /// JSON as it was written, and any other text without its colours.
     pub fn written_text(&self) -> &str {
-        self.json.as_ref().unwrap_or(&self.output.text)
+        match &self.rewriting {
+            Rewriting::None => &self.output.text,
+            Rewriting::Json(text) | Rewriting::Cut(text) => text,
+        }
+    }
+
+    /// Only a pattern with a quote is meant for JSON as it was written. Any other would match the names of its fields.
+    pub fn has(&self, pattern: &LogPattern) -> bool {
+        pattern.is_match(&self.output.text)
+            || match &self.rewriting {
+                Rewriting::None => false,
+                Rewriting::Json(text) => pattern.as_str().contains('"') && pattern.is_match(text),
+                Rewriting::Cut(text) => pattern.is_match(text),
+            }
     }
 
     /// Returns the approximate memory usage in bytes.
     pub fn size(&self) -> usize {
         self.output.text.len()
-            + self.json.as_ref().map_or(0, String::len)
+            + if matches!(self.rewriting, Rewriting::None) { 0 } else { self.written_text().len() }
             + self.output.colours.iter().map(|(_, colour)| 32 + colour.len()).sum::<usize>()
     }
 }

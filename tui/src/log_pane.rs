@@ -204,7 +204,7 @@ impl LogPane {
         };
         let (targets, requests_of) = (self.sources.clone(), self.requests_of.clone());
         let query = PageQuery { targets, requests_of, filter: self.filter.clone(), from, search };
-        Some(LogRequest::ReadPage { id, query })
+        Some(LogRequest::ReadPage { id, query: Box::new(query) })
     }
 
     fn find_live_match(
@@ -425,7 +425,7 @@ impl LogPane {
     }
 
     pub fn is_search_match(&self, line: &ShownLine) -> bool {
-        !self.search.is_empty() && self.search.is_match(&line.output.text)
+        !self.search.is_empty() && line.has(&self.search)
     }
 
     fn is_goal(&self, goal: SearchGoal, line: &ShownLine) -> bool {

@@ -360,7 +360,7 @@ pub enum LogRequest {
     ReadPage {
         /// Comes back in [`Msg::LogPage`].
         id: u64,
-        query: PageQuery,
+        query: Box<PageQuery>,
     },
     CancelPage,
     Close {

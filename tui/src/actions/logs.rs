@@ -190,11 +190,10 @@ pub(crate) fn choose_time(app: &mut App, text: &str) -> bool {
         app.logs.jump_to(at);
         return true;
     };
-    // The end of a span that has not come yet would be read as that time of yesterday.
-    let until = parse(to).filter(|until| Some(*until) >= parse(from));
-    let Some(since) = parse(from).filter(|_| to.trim().is_empty() || parse(to).is_some()) else {
+    let (Some(since), until) = (parse(from), parse(to)) else { return false };
+    if !to.trim().is_empty() && until < Some(since) {
         return false;
-    };
+    }
     app.logs.is_of_release = false;
     app.logs.set_span(since, until);
     true
@@ -309,6 +308,12 @@ fn report_no_match(app: &mut App, goal: SearchGoal, direction: SearchDirection) 
         SearchDirection::Older => "older",
         SearchDirection::Newer => "newer",
     };
+    let has_newer = log.lines.iter().skip(log.cursor() + 1).any(|line| log.is_search_match(line));
+    let other_way = if direction == SearchDirection::Older && has_newer {
+        "; {search-previous} goes to newer ones"
+    } else {
+        ""
+    };
     let scope = if !log.unread.is_empty() {
         "in the output that could be read"
     } else if !log.filter.is_empty() {
@@ -319,7 +324,10 @@ fn report_no_match(app: &mut App, goal: SearchGoal, direction: SearchDirection) 
         "in all that the nodes have kept"
     };
     let text = match goal {
-        SearchGoal::Pattern => format!("no {age} line with {:?} {scope}", log.search.as_str()),
+        SearchGoal::Pattern => {
+            let remark = if log.search.is_no_regex() { "; that is no regular expression" } else { other_way };
+            format!("no {age} line with \"{}\" {scope}{}", log.search.as_str(), app.keymap.fill_keys(remark))
+        }
         SearchGoal::Error => format!("no {age} error {scope}"),
     };
     app.show_notice(Severity::Notice, text);
@@ -331,7 +339,12 @@ pub(crate) fn save_log(app: &mut App) -> Vec<CockpitRequest> {
     let name =
         format!("{} {time}", app.logs.target).replace(|c: char| !c.is_ascii_alphanumeric(), "-") + ".log";
     let lines = app.logs.list_file_lines();
-    let what = format!("save {}", format::count_noun(lines.len(), "line"));
+    let part = if app.logs.marked.is_empty() && app.logs.has_pages() {
+        " of the loaded part of the log"
+    } else {
+        ""
+    };
+    let what = format!("save {}{part}", format::count_noun(lines.len(), "line"));
     let names =
         if app.logs.sources.is_empty() { app.logs.target.clone() } else { app.logs.sources.join(" ") };
     let id = app.register_request(RequestKind::Other, what, format!("quorate logs {names}"));

@@ -10,13 +10,15 @@ pub(crate) const MAX_ENTRY_BYTES: usize = 32 * 1024;
 const MAX_GAP_MS: u64 = 1_000;
 const PYTHON_START: &str = "Traceback (most recent call last)";
 /// How the unindented lines within the traces of Python, Java, PHP, Go, Rust and PostgreSQL begin.
-const INNER_STARTS: [&str; 9] = [
+const INNER_STARTS: [&str; 11] = [
     PYTHON_START,
     "During handling of the above",
     "The above exception was",
     "Caused by:",
     "Stack trace:",
     "stack backtrace:",
+    "note: run with",
+    "[signal ",
     "goroutine ",
     "created by ",
     "#",
@@ -81,13 +83,18 @@ impl EntrySplitter {
         let looks_inner =
             || is_indented(line) || line.is_empty() || INNER_STARTS.iter().any(|it| line.starts_with(it));
         match self.state {
+            // Rust writes the message of a panic on the next line.
+            TraceState::Single if self.first.starts_with("thread '") && self.first.ends_with(':') => true,
             TraceState::Single => (looks_inner() || names_exception(line)) && self.is_trouble(),
             TraceState::InPython => true,
             TraceState::InGo => {
                 looks_inner() || (line.ends_with(')') && !line.starts_with(|c: char| c.is_ascii_digit()))
             }
-            // A new trace of Python is a part of the one before it only after the blank line of a chain.
-            TraceState::Other => looks_inner() && (!line.starts_with(PYTHON_START) || self.is_after_blank),
+            // After a whole trace, another one belongs to the same entry only behind a blank line.
+            TraceState::Other if line.starts_with(PYTHON_START) || names_exception(line) => {
+                self.is_after_blank
+            }
+            TraceState::Other => looks_inner(),
         }
     }
 }
@@ -99,7 +106,8 @@ fn is_indented(line: &str) -> bool {
 /// True for a line such as `java.io.IOException: closed`, which Java's loggers write below their message.
 fn names_exception(line: &str) -> bool {
     let name = line.split(':').next().unwrap_or_default();
-    name.contains('.') && !name.contains(' ') && (name.ends_with("Exception") || name.ends_with("Error"))
+    let is_class = name.rsplit_once('.').is_some_and(|(_, last)| last.starts_with(char::is_uppercase));
+    is_class && name.chars().all(|c| c.is_ascii_alphanumeric() || "._$".contains(c))
 }
 
 #[cfg(test)]
@@ -131,6 +139,12 @@ mod tests {
             (format!("{python}{chain}{python}next\n"), vec![11, 1]),
             (format!("{java}INFO next\n"), vec![5, 1]),
             (format!("{go}2027/01/05 up (again)\n"), vec![5, 1]),
+            (go.replacen('\n', "\n[signal SIGSEGV: segmentation violation]\n", 1), vec![6]),
+            ("ERROR threw\n\norg.x.BadSql: no\n\tat org.x.A.b\nnext\n".to_owned(), vec![4, 1]),
+            (
+                "thread 'main' panicked at a.rs:2:5:\nno config\nnote: run with X\nnext\n".to_owned(),
+                vec![3, 1],
+            ),
             ("Operations to perform:\n  Apply all\n  Done\n".to_owned(), vec![1, 1, 1]),
         ] {
             assert_eq!(count_lines_of_entries(&text), counts, "{text}");

@@ -33,6 +33,10 @@ impl LogFilter {
         &self.text
     }
 
+    pub(crate) fn list_wanted(&self) -> impl Iterator<Item = &LogPattern> {
+        self.words.iter().filter(|(_, is_wanted)| *is_wanted).map(|(word, _)| word)
+    }
+
     pub fn is_empty(&self) -> bool {
         !self.reads_text() && self.since.is_none() && self.until.is_none()
     }
@@ -51,7 +55,7 @@ impl LogFilter {
     pub(crate) fn passes(&self, line: &ShownLine) -> bool {
         let service = line.slot.split('/').next();
         let has = |word: &LogPattern| {
-            line.slot == word.as_str() || service == Some(word.as_str()) || word.is_match(&line.output.text)
+            line.slot == word.as_str() || service == Some(word.as_str()) || line.has(word)
         };
         line.level >= self.level
             && self.covers(line.at)

@@ -35,8 +35,10 @@ static FORMS: LazyLock<Option<Regex>> = LazyLock::new(|| {
         r"\b(?<a>ERROR|ERR|FATAL|CRITICAL|CRIT|PANIC|SEVERE|EMERG|WARNING|WARN|INFO|NOTICE|DEBUG|TRACE|LOG)\b",
         // nginx, Apache and MySQL; logfmt; compilers and shells; Kubernetes.
         r"(?i:[\[:](?<b>error|crit|alert|emerg|fatal|warning|warn|info|notice|note|debug)\])",
-        r#"\b(?:level|lvl|severity)="?(?<c>[A-Za-z]+)"#,
-        r"^(?i:(?<d>error|fatal|panic|warning))[: ]",
+        r#"(?:\b(?:level|lvl|severity)|@l)(?:=|": ?)"?(?<c>[A-Za-z]+)"#,
+        r"^(?i:(?<d>error|fatal|panic|warning))[: ]|^(?<h>fail|crit|warn): ",
+        // Ruby names the class of an exception last.
+        r"\([A-Za-z:]+(?<i>Error)\)$",
         r"^(?<e>[EFWI])[0-9]{4} [0-9]{2}:",
         r"^(?<f>Traceback \(most recent|Exception in thread|thread '[ -~]*panicked at|[A-Za-z.]+(?:Error|Exception)(?::|$))",
         // A request that a server has failed, in the front's log or in the common log format.
@@ -78,6 +80,10 @@ mod tests {
             "panic: runtime error: index out of range",
             "E0105 10:00:00.000001 1 main.go:7] gone",
             "Traceback (most recent call last):",
+            r#"{"level": "error", "msg": "too long to be read as JS"#,
+            r#"nested log={"level":"error"}"#,
+            "a.rb:1:in 'f': undefined method 'x' (NoMethodError)",
+            "fail: Microsoft.Hosting[1]",
             "java.lang.NullPointerException: x",
             "203.0.113.9 POST shop.example/order 503 312B 0ms -",
             r#"10.0.0.1 - - [05/Jan/2027] "GET /cart HTTP/1.1" 500 12"#,

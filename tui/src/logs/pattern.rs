@@ -55,6 +55,11 @@ impl LogPattern {
         &self.text
     }
 
+    /// True if it is only looked for as plain text.
+    pub(crate) fn is_no_regex(&self) -> bool {
+        regex_syntax::parse(&self.text).is_err()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.text.is_empty()
     }

@@ -55,7 +55,7 @@ fn submit_prompt(app: &mut App, prompt: Prompt, chord: Chord) -> Vec<CockpitRequ
             if !prompt.input.text().trim().is_empty() && !choose_time(app, prompt.input.text()) {
                 app.show_notice(
                     Severity::Warning,
-                    "type a time such as 14:30 or 10m, or a span such as 14:30..14:45",
+                    "type a time such as 14:30 or 10m, or a past span such as 14:30..14:45",
                 );
                 app.popups.push(Popup::Prompt(prompt));
             }

@@ -78,7 +78,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
         rows
     };
     let after: Vec<Line<'_>> = (current + 1..log.lines.len()).flat_map(wrap).take(height).collect();
-    let above = height - if has_cursor { after.len().min(height / 2) } else { 0 };
+    let most_below = (height / 2).min(height.saturating_sub(wrap(current).len()));
+    let above = height - if has_cursor { after.len().min(most_below) } else { 0 };
     // Fill upwards from the current line, because long lines wrap and the current line must be shown whole.
     let mut rows: Vec<Line<'_>> =
         (0..=current).rev().flat_map(|at| wrap(at).into_iter().rev()).take(above).collect();
@@ -139,12 +140,12 @@ fn describe_state(app: &App) -> String {
 fn describe_selection(app: &App) -> String {
     let log = &app.logs;
     let mut parts = Vec::new();
-    match (&log.page, log.filter.words()) {
+    match (&log.page, format::clean(log.filter.words()).as_str()) {
         (Some(_), "") => {}
-        (Some(_), filter) => parts.push(format!("lines with {filter:?}")),
+        (Some(_), filter) => parts.push(format!("lines with \"{filter}\"")),
         (None, "") => parts.push(format::count_noun(log.lines.len(), "line")),
         (None, filter) => {
-            parts.push(format!("{} of {} lines with {filter:?}", log.lines.len(), log.count_kept()));
+            parts.push(format!("{} of {} lines with \"{filter}\"", log.lines.len(), log.count_kept()));
         }
     }
     match log.filter.level {
@@ -164,7 +165,7 @@ fn describe_selection(app: &App) -> String {
         parts.push(format!("{} older dropped", log.dropped));
     }
     if !log.search.is_empty() {
-        parts.push(format!("search {:?}", log.search.as_str()));
+        parts.push(format!("search \"{}\"", format::clean(log.search.as_str())));
     }
     parts.extend(log.hidden_columns.map(|hidden| format!("not wrapped, from column {}", hidden + 1)));
     parts.join(", ")
@@ -237,9 +238,15 @@ fn lay_out_line(canvas: &Canvas<'_>, app: &App, line: &ShownLine, area: Rect) ->
     }
     let indent = head.iter().map(Span::width).sum::<usize>();
     let room = usize::from(area.width).saturating_sub(indent).max(1);
+    // In a list of nothing but failures, the colour would tell nothing.
+    let role = if log.behind_failures.is_some() { TextRole::Base } else { role };
     let parts = styled_parts(&line.output, canvas.style_for(role), canvas.theme.color_depth());
     let shown = String::from_iter(parts.iter().map(|(text, _)| &**text));
-    let found = Vec::from_iter(log.search.find_all(&shown));
+    let mut found = Vec::from_iter(log.search.find_all(&shown));
+    if found.is_empty() {
+        found.extend(log.filter.list_wanted().flat_map(|word| word.find_all(&shown)));
+        found.sort_by_key(|range| range.end);
+    }
     let highlight = canvas.style_for(TextRole::Accent).add_modifier(Modifier::REVERSED);
     let styles = parts.iter().flat_map(|(text, style)| text.chars().map(move |_| *style));
     let chars = shown.char_indices().zip(styles).map(|((at, c), style)| {
@@ -253,10 +260,13 @@ fn lay_out_line(canvas: &Canvas<'_>, app: &App, line: &ShownLine, area: Rect) ->
     let chars: Vec<StyledChar> = chars.collect();
     let ranges = break_rows(&chars, room);
     // One huge line must leave room for the lines around it.
-    let max_rows = (usize::from(area.height) * 2 / 3).max(3);
-    // The end of a stack trace may name the exception, so the rows are left out in its middle.
-    let last_rows = if ranges.len() > max_rows && shown.contains('\n') { (max_rows - 1) / 2 } else { 0 };
-    let shown = if ranges.len() > max_rows { max_rows - 1 - last_rows } else { ranges.len() };
+    let is_trace = shown.contains('\n');
+    let max_rows =
+        if is_trace { usize::from(area.height).saturating_sub(2) } else { usize::from(area.height) * 2 / 3 };
+    let has_match = |row: &Range<usize>| chars[row.clone()].iter().any(|(_, style)| *style == highlight);
+    let (shown, later) =
+        choose_rows(ranges.len(), max_rows.max(3), is_trace, ranges.iter().position(has_match));
+    let last_rows = later.len();
     let blank = || vec![Span::raw(" ".repeat(indent))];
     let mut rows = Vec::new();
     for range in &ranges[..shown] {
@@ -271,10 +281,33 @@ fn lay_out_line(canvas: &Canvas<'_>, app: &App, line: &ShownLine, area: Rect) ->
         head.push(canvas.styled_span(note, TextRole::Dim));
         rows.push(Line::from(head));
     }
-    for range in &ranges[ranges.len() - last_rows..] {
+    for range in &ranges[later] {
         rows.push(Line::from([blank(), to_spans(&chars[range.clone()])].concat()));
     }
     rows
+}
+
+/// Chooses the rows of an entry that is too tall: how many of its first ones, and which after the note on the rest. Those
+/// are the rows around a match, or else the end of a stack trace, which may name the exception.
+fn choose_rows(
+    count: usize,
+    most: usize,
+    is_trace: bool,
+    first_match: Option<usize>,
+) -> (usize, Range<usize>) {
+    if count <= most {
+        return (count, 0..0);
+    }
+    let later = (most - 1) / 2;
+    let first = most - 1 - later;
+    match first_match.filter(|row| *row >= first) {
+        Some(row) => {
+            let start = row.saturating_sub(later / 2).clamp(first, count - later);
+            (first, start..start + later)
+        }
+        None if is_trace => (first, count - later..count),
+        None => (most - 1, 0..0),
+    }
 }
 
 /// Returns the part of a line that is visible without wrapping, and a little more, so that it is drawn as cut.

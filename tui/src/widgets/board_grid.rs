@@ -183,7 +183,9 @@ impl BoardGrid<'_> {
         let mut state = self.word_state(service);
         // One host has a column for the state, which a service without an instance there would leave empty.
         let is_vacant = board.cell_at(&service.name, 0).is_none_or(|cell| cell.count == 0);
-        let own_state = state.take_if(|_| board.is_one_host && is_vacant);
+        let is_troubled =
+            service.verdict.level >= Severity::Warning && service.verdict.word != VerdictWord::Down;
+        let own_state = state.take_if(|_| board.is_one_host && (is_vacant || is_troubled));
         state.take_if(|_| board.is_one_host && service.verdict.word == VerdictWord::Down);
         let title = RowTitle {
             sign: self.choose_sign(service.name.as_str(), level),

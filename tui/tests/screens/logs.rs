@@ -52,7 +52,7 @@ pub fn take_opened(cockpit: &mut Keys) -> (u64, Vec<String>) {
 
 pub fn take_page_query(cockpit: &mut Keys) -> (u64, PageQuery) {
     let found = cockpit.app.take_queries().into_iter().find_map(|request| match request {
-        CockpitRequest::Logs(LogRequest::ReadPage { id, query }) => Some((id, query)),
+        CockpitRequest::Logs(LogRequest::ReadPage { id, query }) => Some((id, *query)),
         _ => None,
     });
     found.expect("a page is asked for")
@@ -247,4 +247,22 @@ fn two_keys_lead_from_a_site_to_its_failing_pages_and_to_the_lines_of_that_momen
     assert_eq!((&targets, &requests_of), (&vec!["web".to_owned()], &targets));
     let (_, query) = take_page_query(&mut cockpit);
     assert_eq!((query.from.at, query.filter.level), (position(5_002).at, LogLevel::Info));
+}
+
+#[test]
+fn a_match_is_shown_within_a_tall_entry_and_found_beyond_the_cut_of_a_line() {
+    let frames = String::from_iter((0..60).map(|number| format!("\n    call{number}()")));
+    let (trace, long) = (format!("ERROR deep{frames}"), format!("{} tailneedle", "word ".repeat(2_000)));
+    let texts = [&trace, &long, r#"{"msg":"in","user":"bob"}"#, "one", "two"];
+    let mut cockpit = open_texts(&texts, 80, 24);
+    let found = LogPage { centre: Some(position(5_000)), lines: write_texts(&texts), ..LogPage::default() };
+    answer(cockpit.all(&["/", "type:call31", "enter"]), found);
+    assert_shows(&cockpit, &["› 02:37:52Z web/2 ERROR deep", "call31()"]);
+    for (text, number) in [("tailneedle", 1), ("\"user\":\"bob\"", 2)] {
+        let mut cockpit = open_texts(&texts, 80, 24);
+        let (_, query) = take_page_query(cockpit.all(&["/", &format!("type:{text}"), "enter"]));
+        let search = query.search.unwrap();
+        assert_eq!(search.known_match, Some(position(5_000 + number as u64)));
+        assert!(write_texts(&texts)[number].is_match(&query.filter, &search.pattern, search.level));
+    }
 }
