@@ -141,9 +141,9 @@ fn wording_the_log_is_searched_and_scrolled_back_to_a_node_that_the_instance_has
         ("/deadlock\r", "early 2."),
         ("n", "no older line"),
         ("G", "done on n3"),
-        ("/late 1.\r", "early 30000."),
+        ("/late 1\\.\r", "early 30000."),
         ("g", "deadlock found"),
-        ("&0000.\r", "late 20000."),
+        ("&0000\\.\r", "late 20000."),
     ] {
         screen.press(keys);
         screen.shows(text);

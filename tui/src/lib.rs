@@ -44,6 +44,7 @@ mod mouse;
 mod msg;
 mod navigation;
 mod one_host;
+mod one_host_text;
 mod past;
 mod personal;
 mod places;
