@@ -46,17 +46,17 @@ pub(super) fn list_counted_slots(host: &SimHost, ctx: &SimContext) -> Vec<(SlotI
     in_place.map(|(slot, folder)| (slot.clone(), folder.mark.generation)).filter(is_counted).collect()
 }
 
-/// Remembers the newest copy of each slot that is about to be reverted. Copies have numbers only from 0.14 on.
+/// Remembers the newest copy of each slot that is about to be reverted. The host must be off by now, because the writes
+/// of a process reach its folder when it ends.
 pub(super) fn note_undone_writes(
     hosts: &[SimHost],
     ctx: &mut SimContext,
     source: usize,
     slots: &[(SlotId, Token)],
 ) {
-    let is_current = hosts[source].node.as_ref().is_some_and(|node| node.state.numbers_copies());
     // A folder that is reverted again, before anything was written to it, loses nothing more.
     let has_writes = |slot: &SlotId| hosts[source].disk.folders.writes_in_place(slot).last > 1;
-    for (slot, generation) in slots.iter().filter(|(slot, _)| is_current && has_writes(slot)) {
+    for (slot, generation) in slots.iter().filter(|(slot, _)| has_writes(slot)) {
         let copies = hosts.iter().filter_map(|host| host.disk.folders.standbys.get(slot));
         let copies =
             copies.filter(|copy| copy.record.generation == *generation).filter_map(|copy| copy.halves[0]);

@@ -123,8 +123,12 @@ pub(super) fn inject_fault(hosts: &mut [SimHost], ctx: &mut SimContext, fault: S
         SimFault::RevertData { host, ms } => {
             let slots = crate::copy_faults::list_counted_slots(&hosts[host], ctx);
             if !slots.is_empty() {
-                crate::copy_faults::note_undone_writes(hosts, ctx, host, &slots);
+                // Copies have numbers only from 0.14 on.
+                let has_numbers = hosts[host].node.as_ref().is_some_and(|node| node.state.numbers_copies());
                 reboot_host(&mut hosts[host], ctx, ms);
+                if has_numbers {
+                    crate::copy_faults::note_undone_writes(hosts, ctx, host, &slots);
+                }
                 crate::copy_faults::revert_folders(&mut hosts[host], ctx, slots);
             }
         }
