@@ -377,6 +377,18 @@ fn check_jobs(state: &State, leader: &SimNode, hosts: &[SimHost], ctx: &SimConte
         .map_or(Ok(()), |(key, run)| Err(format!("{key} has not ended: {run:?}")))
 }
 
+/// True for an address holder whose service still holds the address itself, because its rollout has no room. Any other
+/// rollout has ended by now.
+fn is_address_held_by_old_version(state: &State, holder: &ServiceRecord) -> bool {
+    let Some(service) = holder.spec.origin.address_of.as_ref().and_then(|name| state.services.get(name))
+    else {
+        return false;
+    };
+    let name = &service.spec.name;
+    state.running_rollout(name).is_some()
+        && state.claims_of(name).any(|(_, claim)| service.spec_of(claim.version).holds_addresses())
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -406,16 +418,4 @@ mod tests {
             );
         }
     }
-}
-
-/// True for an address holder whose service still holds the address itself, because its rollout has no room. Any other
-/// rollout has ended by now.
-fn is_address_held_by_old_version(state: &State, holder: &ServiceRecord) -> bool {
-    let Some(service) = holder.spec.origin.address_of.as_ref().and_then(|name| state.services.get(name))
-    else {
-        return false;
-    };
-    let name = &service.spec.name;
-    state.running_rollout(name).is_some()
-        && state.claims_of(name).any(|(_, claim)| service.spec_of(claim.version).holds_addresses())
 }
