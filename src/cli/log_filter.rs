@@ -3,7 +3,7 @@
 use clap::Args;
 use quorate_host::system::wall_now;
 use quorate_proto::log_lines::LogRecord;
-use quorate_tui::{EntrySplitter, LogLevel, LogPattern, show_entry};
+use quorate_tui::{EntrySplitter, LineLevel, LogPattern, show_entry};
 use quorate_view::OutputLine;
 
 use crate::args::read_moment;
@@ -21,7 +21,7 @@ pub(super) struct FilterArgs {
     regex: Option<LogPattern>,
     /// Print only errors, or with `warning` also warnings, each with its whole stack trace
     #[arg(long, value_name = "LEVEL")]
-    level: Option<LogLevel>,
+    level: Option<LineLevel>,
 }
 
 /// Parses an absolute or relative time into milliseconds since 1970.
@@ -77,7 +77,7 @@ impl RecordSieve {
             if !self.splitter.continues(&line, record.at_ms) {
                 self.held.clear();
                 self.has_matched = false;
-                self.has_level = args.level.is_none_or(|level| LogLevel::of_entry(&line) >= level);
+                self.has_level = args.level.is_none_or(|level| LineLevel::of_entry(&line) >= level);
             }
             self.has_matched = self.has_level && (self.has_matched || args.matches(&line));
             self.held.push(record);
@@ -130,11 +130,11 @@ mod tests {
                 RecordSieve::default().sift(&FilterArgs { until, grep: None, regex, level }, records);
             Vec::from_iter(passed.iter().map(|record| record.offset))
         };
-        assert_eq!(sift(None, Some(LogLevel::Error), None), [1, 2, 3]);
-        assert_eq!(sift(None, Some(LogLevel::Warning), None), [1, 2, 3, 4]);
+        assert_eq!(sift(None, Some(LineLevel::Error), None), [1, 2, 3]);
+        assert_eq!(sift(None, Some(LineLevel::Warning), None), [1, 2, 3, 4]);
         assert_eq!(sift(Some("at PAY|^down"), None, None), [1, 2, 3, 5]);
         assert_eq!(sift(Some("order=7"), None, None), [4]);
-        assert_eq!(sift(Some("\"order\":7"), Some(LogLevel::Error), None), [0; 0]);
+        assert_eq!(sift(Some("\"order\":7"), Some(LineLevel::Error), None), [0; 0]);
         assert_eq!(sift(None, None, Some(2)), [0, 1]);
     }
 }

@@ -11,7 +11,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_model::units::Millis;
 use quorate_tui::{
-    Feed, HALF_PAGE_LINES, LinePosition, LogFilter, LogLevel, LogLine, LogPage, LogPattern, Msg, PageQuery,
+    Feed, HALF_PAGE_LINES, LineLevel, LinePosition, LogFilter, LogLine, LogPage, LogPattern, Msg, PageQuery,
     SearchDirection,
 };
 use quorate_view::{ClusterView, NodeState};
@@ -37,7 +37,7 @@ struct Wanted<'a> {
     filter: &'a LogFilter,
     /// Empty and the lowest, unless this is a search.
     pattern: &'a LogPattern,
-    level: LogLevel,
+    level: LineLevel,
     count: usize,
     until: Option<&'a LinePosition>,
     /// Set for a search.
@@ -275,7 +275,7 @@ pub(super) async fn send_page(attached: Arc<AttachedNode>, query: PageQuery, id:
         direction: SearchDirection::Older,
         filter: &query.filter,
         pattern: &LogPattern::default(),
-        level: LogLevel::Info,
+        level: LineLevel::Info,
         count: HALF_PAGE_LINES,
         until: None,
         progress: None,

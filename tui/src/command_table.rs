@@ -251,7 +251,7 @@ commands! {
     CopyLines: Look => view_command("copy-lines", &["y"], LOG, "copy", "copy this line, or the marked ones"),
     ShowRequests: Look => CommandEntry { none_of: SIM, ..view_command("requests", &["a"], LOG, "requests",
         "merge in the requests of visitors, from the access log") },
-    LogLevel: Look => view_command("log-level", &["o"], LOG, "only errors", "show only warnings, only errors, or all lines"),
+    LineLevel: Look => view_command("log-level", &["o"], LOG, "only errors", "show only warnings, only errors, or all lines"),
     MarkLine: Look => CommandEntry { none_of: SIM, ..view_command("mark-line", &["space"], LOG, "mark", "mark this line, to copy or save it") },
     SaveLog: Look => CommandEntry { none_of: SIM, ..view_command("save-log", &["s"], LOG, "save", "save the shown or marked lines to a file") },
     WrapLog: Look => view_command("wrap", &["W"], LOG, "wrap", "wrap long lines, or cut them and scroll sideways"),

@@ -275,7 +275,7 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::LogTime => {
             app.popups.push(Popup::Prompt(Prompt { kind: PromptKind::LogTime, input: TextInput::default() }));
         }
-        UiCommand::LogLevel => app.logs.raise_level(),
+        UiCommand::LineLevel => app.logs.raise_level(),
         UiCommand::MarkLine => app.logs.toggle_mark(),
         UiCommand::CopyLines => {
             let (what, text) = logs::describe_chosen_lines(app);

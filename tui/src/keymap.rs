@@ -16,7 +16,7 @@ const YIELDING: [UiCommand; 16] = [
     UiCommand::LogTime,
     UiCommand::CopyLines,
     UiCommand::ShowRequests,
-    UiCommand::LogLevel,
+    UiCommand::LineLevel,
     UiCommand::MarkLine,
     UiCommand::Backups,
     UiCommand::BackUp,

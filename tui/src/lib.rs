@@ -92,7 +92,7 @@ pub use log_lines::{
 };
 pub use logs::entries::EntrySplitter;
 pub use logs::filter::LogFilter;
-pub use logs::levels::LogLevel;
+pub use logs::levels::LineLevel;
 pub use logs::pattern::LogPattern;
 pub use memory::CockpitMemory;
 pub use msg::{

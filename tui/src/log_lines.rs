@@ -6,7 +6,7 @@ use quorate_view::OutputLine;
 
 use crate::logs::entries::MAX_ENTRY_BYTES;
 use crate::logs::filter::LogFilter;
-use crate::logs::levels::LogLevel;
+use crate::logs::levels::LineLevel;
 use crate::logs::pattern::LogPattern;
 
 /// The lines of a page on each side of its centre.
@@ -36,7 +36,7 @@ pub fn name_requests(service: &str) -> String {
 
 impl LogLine {
     /// True if the entry, as it would be shown, passes the filter and is what a search looks for.
-    pub fn is_match(&self, filter: &LogFilter, pattern: &LogPattern, level: LogLevel) -> bool {
+    pub fn is_match(&self, filter: &LogFilter, pattern: &LogPattern, level: LineLevel) -> bool {
         if !filter.covers(self.at) {
             return false;
         }
@@ -44,11 +44,11 @@ impl LogLine {
         let is_plain = !self.text.trim_start().starts_with('{')
             && self.text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         if is_plain
-            && (!pattern.is_match(&self.text) || !LogLevel::may_reach(&self.text, level.max(filter.level)))
+            && (!pattern.is_match(&self.text) || !LineLevel::may_reach(&self.text, level.max(filter.level)))
         {
             return false;
         }
-        if pattern.is_empty() && level == LogLevel::Info && !filter.reads_text() {
+        if pattern.is_empty() && level == LineLevel::Info && !filter.reads_text() {
             return true;
         }
         let shown = ShownLine::new(self.clone());
@@ -61,7 +61,7 @@ pub fn show_entry(written: &str) -> String {
     OutputLine::parse(to_readable(written).as_deref().unwrap_or(written)).text
 }
 
-impl LogLevel {
+impl LineLevel {
     /// The level of a line or a stack trace, as it was written.
     pub fn of_entry(text: &str) -> Self {
         Self::read(&show_entry(text))
@@ -111,7 +111,7 @@ pub struct PageQuery {
 pub struct LogSearch {
     pub pattern: LogPattern,
     /// The lowest level of a match.
-    pub level: LogLevel,
+    pub level: LineLevel,
     pub direction: SearchDirection,
     /// The nearest match that the cockpit has itself. The search ends there, even if the node of that line has died.
     pub known_match: Option<LinePosition>,
@@ -145,7 +145,7 @@ pub(crate) struct ShownLine {
     pub at: Option<WallMs>,
     pub position: Option<LinePosition>,
     pub output: OutputLine,
-    pub level: LogLevel,
+    pub level: LineLevel,
     pub rewriting: Rewriting,
 }
 
@@ -176,7 +176,7 @@ impl ShownLine {
             }
         }
         let output = OutputLine::parse(readable.as_ref().unwrap_or(&text));
-        let level = LogLevel::read(&output.text);
+        let level = LineLevel::read(&output.text);
         let rewriting = if readable.is_some() { Rewriting::Json(text) } else { rewriting };
         Self { slot, stderr, at, position, output, level, rewriting }
     }

@@ -16,7 +16,7 @@ use crate::log_lines::{
     HALF_PAGE_LINES, LinePosition, LogLine, LogPage, LogSearch, PageQuery, SearchDirection, ShownLine,
 };
 use crate::logs::filter::LogFilter;
-use crate::logs::levels::LogLevel;
+use crate::logs::levels::LineLevel;
 use crate::logs::pattern::LogPattern;
 use crate::msg::LogRequest;
 use crate::rows;
@@ -196,8 +196,8 @@ impl LogPane {
             PagePurpose::Search(goal, direction) => {
                 let known_match = self.find_live_match(&from, goal, direction);
                 let (pattern, level) = match goal {
-                    SearchGoal::Pattern => (self.search.clone(), LogLevel::Info),
-                    SearchGoal::Error => (LogPattern::default(), LogLevel::Error),
+                    SearchGoal::Pattern => (self.search.clone(), LineLevel::Info),
+                    SearchGoal::Error => (LogPattern::default(), LineLevel::Error),
                 };
                 (from, Some(LogSearch { pattern, level, direction, known_match }))
             }
@@ -307,12 +307,12 @@ impl LogPane {
     pub fn raise_level(&mut self) {
         self.change_filter(|filter| {
             filter.level = match filter.level {
-                LogLevel::Info => LogLevel::Warning,
-                LogLevel::Warning => LogLevel::Error,
-                LogLevel::Error => LogLevel::Info,
+                LineLevel::Info => LineLevel::Warning,
+                LineLevel::Warning => LineLevel::Error,
+                LineLevel::Error => LineLevel::Info,
             };
         });
-        if self.filter.level > LogLevel::Info {
+        if self.filter.level > LineLevel::Info {
             self.read_newest();
         }
     }
@@ -431,7 +431,7 @@ impl LogPane {
     fn is_goal(&self, goal: SearchGoal, line: &ShownLine) -> bool {
         match goal {
             SearchGoal::Pattern => self.is_search_match(line),
-            SearchGoal::Error => line.level == LogLevel::Error,
+            SearchGoal::Error => line.level == LineLevel::Error,
         }
     }
 

@@ -297,7 +297,7 @@ impl App {
             | UiCommand::Search
             | UiCommand::SaveLog
             | UiCommand::WrapLog
-            | UiCommand::LogLevel
+            | UiCommand::LineLevel
             | UiCommand::OlderError
             | UiCommand::NewerError => !self.logs.lines.is_empty() || self.logs.page.is_some(),
             UiCommand::MarkLine | UiCommand::CopyLines => !self.logs.lines.is_empty(),

@@ -12,7 +12,7 @@ use crate::app::{App, RequestKind};
 use crate::location::ScreenId;
 use crate::log_lines::{LogPage, SearchDirection};
 use crate::log_pane::SearchGoal;
-use crate::logs::levels::LogLevel;
+use crate::logs::levels::LineLevel;
 use crate::msg::{CockpitRequest, LogRequest};
 use crate::navigation::go_to_screen;
 use crate::rows::RowSubject;
@@ -143,7 +143,7 @@ pub(crate) fn show_failures(app: &mut App) -> Vec<CockpitRequest> {
     app.logs.sources.clear();
     app.logs.requests_of = sites;
     app.logs.behind_failures = Some(writers);
-    app.logs.filter.level = LogLevel::Error;
+    app.logs.filter.level = LineLevel::Error;
     requests.extend(reopen_stream(app));
     app.logs.read_newest();
     requests

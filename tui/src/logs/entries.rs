@@ -2,7 +2,7 @@
 
 use quorate_view::OutputLine;
 
-use super::levels::LogLevel;
+use super::levels::LineLevel;
 
 /// A longer trace continues in a second entry.
 pub(crate) const MAX_ENTRY_BYTES: usize = 32 * 1024;
@@ -75,7 +75,8 @@ impl EntrySplitter {
     }
 
     fn is_trouble(&self) -> bool {
-        !self.first.starts_with('{') && LogLevel::read(&OutputLine::parse(&self.first).text) > LogLevel::Info
+        !self.first.starts_with('{')
+            && LineLevel::read(&OutputLine::parse(&self.first).text) > LineLevel::Info
     }
 
     /// Indented lines also occur in tables and banners, so only a warning or an error begins a trace.

@@ -2,7 +2,7 @@
 
 use quorate_model::units::WallMs;
 
-use super::levels::LogLevel;
+use super::levels::LineLevel;
 use super::pattern::LogPattern;
 use crate::log_lines::ShownLine;
 
@@ -12,7 +12,7 @@ pub struct LogFilter {
     /// Each word, and whether an entry must have it or must not have it.
     words: Vec<(LogPattern, bool)>,
     /// The lowest level that is shown.
-    pub level: LogLevel,
+    pub level: LineLevel,
     pub since: Option<WallMs>,
     pub until: Option<WallMs>,
 }
@@ -42,7 +42,7 @@ impl LogFilter {
     }
 
     pub(crate) fn reads_text(&self) -> bool {
-        !self.words.is_empty() || self.level > LogLevel::Info
+        !self.words.is_empty() || self.level > LineLevel::Info
     }
 
     pub(crate) fn covers(&self, at: Option<WallMs>) -> bool {

@@ -9,7 +9,7 @@ use regex::Regex;
 const HEAD_BYTES: usize = 160;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LogLevel {
+pub enum LineLevel {
     /// Also every line that names no level.
     #[default]
     Info,
@@ -17,7 +17,7 @@ pub enum LogLevel {
     Error,
 }
 
-impl FromStr for LogLevel {
+impl FromStr for LineLevel {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -47,7 +47,7 @@ static FORMS: LazyLock<Option<Regex>> = LazyLock::new(|| {
     Regex::new(&format!("(?-u:{})", forms.join("|"))).ok()
 });
 
-impl LogLevel {
+impl LineLevel {
     /// `shown` has no colours, and begins with its level if it was JSON.
     pub(crate) fn read(shown: &str) -> Self {
         let first = shown.lines().next().unwrap_or_default();
@@ -98,9 +98,9 @@ mod tests {
             "",
         ];
         for (lines, level) in
-            [(&errors[..], LogLevel::Error), (&warnings, LogLevel::Warning), (&others, LogLevel::Info)]
+            [(&errors[..], LineLevel::Error), (&warnings, LineLevel::Warning), (&others, LineLevel::Info)]
         {
-            lines.iter().for_each(|line| assert_eq!(LogLevel::read(line), level, "{line}"));
+            lines.iter().for_each(|line| assert_eq!(LineLevel::read(line), level, "{line}"));
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::canvas::Canvas;
 use crate::commands::UiCommand;
 use crate::log_lines::ShownLine;
 use crate::log_pane::{LogPane, PagePurpose};
-use crate::logs::levels::LogLevel;
+use crate::logs::levels::LineLevel;
 
 /// The name of a service is shown before each line up to this width, however narrow the screen is.
 const MIN_NAME_WIDTH: usize = 12;
@@ -149,9 +149,9 @@ fn describe_selection(app: &App) -> String {
         }
     }
     match log.filter.level {
-        LogLevel::Warning => parts.push("only warnings and errors".to_owned()),
-        LogLevel::Error if log.behind_failures.is_none() => parts.push("only errors".to_owned()),
-        LogLevel::Error | LogLevel::Info => {}
+        LineLevel::Warning => parts.push("only warnings and errors".to_owned()),
+        LineLevel::Error if log.behind_failures.is_none() => parts.push("only errors".to_owned()),
+        LineLevel::Error | LineLevel::Info => {}
     }
     match [log.filter.since, log.filter.until].map(|at| at.map(|at| app.clock.clock_time(at))) {
         [Some(since), Some(until)] => parts.push(format!("{since} to {until}")),
@@ -215,17 +215,17 @@ fn label_writer(canvas: &Canvas<'_>, log: &LogPane, slot: &str, width: u16) -> (
 fn lay_out_line(canvas: &Canvas<'_>, app: &App, line: &ShownLine, area: Rect) -> Vec<Line<'static>> {
     let log = &app.logs;
     let role = match line.level {
-        LogLevel::Error => TextRole::Critical,
-        LogLevel::Warning => TextRole::Warning,
-        LogLevel::Info if line.stderr => TextRole::Warning,
-        LogLevel::Info => TextRole::Base,
+        LineLevel::Error => TextRole::Critical,
+        LineLevel::Warning => TextRole::Warning,
+        LineLevel::Info if line.stderr => TextRole::Warning,
+        LineLevel::Info => TextRole::Base,
     };
     let glyphs = canvas.glyphs();
     let sign = match line.level {
-        LogLevel::Error => glyphs.critical,
-        LogLevel::Warning => glyphs.warning,
-        LogLevel::Info if line.stderr => "!",
-        LogLevel::Info => " ",
+        LineLevel::Error => glyphs.critical,
+        LineLevel::Warning => glyphs.warning,
+        LineLevel::Info if line.stderr => "!",
+        LineLevel::Info => " ",
     };
     let mark = if log.is_marked(line) { glyphs.marked } else { " " };
     let mut head = vec![canvas.styled_span(format!("{sign}{mark}"), role)];

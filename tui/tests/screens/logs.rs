@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use quorate_model::units::WallMs;
-use quorate_tui::{CockpitRequest, LinePosition, LogLevel, LogLine, LogPage, LogRequest, Msg, PageQuery};
+use quorate_tui::{CockpitRequest, LineLevel, LinePosition, LogLine, LogPage, LogRequest, Msg, PageQuery};
 
 use crate::fixtures::real_names::with_real_names;
 use crate::hands::assert_shows;
@@ -193,7 +193,7 @@ fn the_previous_error_is_asked_of_the_nodes_and_lines_are_copied_as_written() {
     assert_eq!(take_copied(&mut cockpit), "order 9 has status 503");
     let found = LogPage { centre: Some(position(5_004)), lines: write_texts(&MIXED), ..LogPage::default() };
     let search = answer(cockpit.press("e"), found).search.unwrap();
-    assert_eq!((search.level, search.known_match), (LogLevel::Error, Some(position(5_004))));
+    assert_eq!((search.level, search.known_match), (LineLevel::Error, Some(position(5_004))));
     cockpit.all(&["space", "e"]);
     assert_shows(&cockpit, &["1 marked"]);
     assert_eq!(take_copied(cockpit.press("space")), format!("{TRACE}\n{}", MIXED[4]));
@@ -246,7 +246,7 @@ fn two_keys_lead_from_a_site_to_its_failing_pages_and_to_the_lines_of_that_momen
     let (_, targets, requests_of) = take_sources(cockpit.press("enter"));
     assert_eq!((&targets, &requests_of), (&vec!["web".to_owned()], &targets));
     let (_, query) = take_page_query(&mut cockpit);
-    assert_eq!((query.from.at, query.filter.level), (position(5_002).at, LogLevel::Info));
+    assert_eq!((query.from.at, query.filter.level), (position(5_002).at, LineLevel::Info));
 }
 
 #[test]
