@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures the figures of docs/performance.md, one after another. Run it as root on an idle machine with Debian 12.
+# Measures the figures of docs/dev/performance.md, one after another. Run it as root on an idle machine with Debian 12.
 #
 #   tests/figures.sh [NAME..]              all measurements, or those with these names or in these groups
 #   tests/figures.sh --install [NAME..]    only installs their peers; a form of tests/long.sh installs its own parts

@@ -161,7 +161,7 @@ fn holds_what_its_pages_refer_to(archive: &Path) {
     for named in ["sdk/python/quorate/client.py", "proto/quorate.proto", "configs/reference.yaml"] {
         assert!(top.join(named).is_file(), "{named} is missing");
     }
-    for folder in [top.join("docs"), top.join("docs/guides"), top] {
+    for folder in [top.join("docs"), top.join("docs/guides"), top.join("docs/dev"), top] {
         let files = std::fs::read_dir(&folder).unwrap().map(|file| file.unwrap().path());
         for page in files.filter(|file| file.extension().is_some_and(|end| end == "md")) {
             for link in std::fs::read_to_string(&page).unwrap().split("](").skip(1) {

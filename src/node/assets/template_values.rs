@@ -1,4 +1,4 @@
-//! The values that a template sees: the catalogue, and its own instance. docs/front.md lists them.
+//! The values that a template sees: the catalogue, and its own instance. docs/https.md lists them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
