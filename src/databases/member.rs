@@ -25,7 +25,7 @@ pub const CURRENT_PARENT: &str = "parent-0.12";
 /// Gives one answer of `status` each time it is called, and may keep connections in between.
 pub type StatusCheck<'a> = Box<dyn FnMut() -> anyhow::Result<HookAnswer> + 'a>;
 
-/// The actions of a member. docs/primaries.md says what each hook has to do.
+/// The actions of a member. docs/dev/database-hooks.md says what each hook has to do.
 pub trait Database {
     /// Checks the host, and writes the files of a run.
     fn prepare(&self) -> anyhow::Result<()>;
