@@ -1,6 +1,8 @@
 //! A service file in the making. Each value remembers the key that it comes from, so that an error in the written file
 //! can be reported at the line of the imported one.
 
+use std::collections::BTreeMap;
+
 use quorate_model::document::{YamlValue, yaml_text};
 use quorate_model::text::is_unsafe_in_terminal;
 
@@ -170,6 +172,18 @@ impl ServiceDraft {
         let pair = ("name".to_owned(), yaml_text(name));
         let mut items = self.find("configs").into_iter().flat_map(|key| &key.items);
         items.any(|(item, _)| matches!(item, YamlValue::Map(pairs) if pairs.contains(&pair)))
+    }
+
+    pub fn rename_configs(&mut self, renamed: &BTreeMap<String, String>) {
+        let items = self.0.keys.iter_mut().filter(|key| key.name == "configs").flat_map(|key| &mut key.items);
+        for (item, _) in items {
+            let YamlValue::Map(pairs) = item else { continue };
+            if let Some((_, YamlValue::Text(name))) = pairs.iter_mut().find(|(key, _)| key == "name")
+                && let Some(new) = renamed.get(name)
+            {
+                name.clone_from(new);
+            }
+        }
     }
 
     pub fn remove_configs(&mut self, names: &[String]) {

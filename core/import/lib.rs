@@ -20,7 +20,7 @@ mod restriction;
 mod tests;
 mod unit;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_services};
 
@@ -69,6 +69,14 @@ impl Imported {
     /// The service file without these configurations. A plan needs it, because it cannot refer to what is not stored.
     pub fn text_without(&self, configs: &[String]) -> String {
         self.write_without(configs).text
+    }
+
+    /// Gives the configurations that have to be stored other names, in the list of them and in the service file.
+    pub fn rename_configs(&mut self, rename: impl Fn(&str) -> String) {
+        let renamed = BTreeMap::from_iter(self.configs.iter().map(|it| (it.name.clone(), rename(&it.name))));
+        self.configs.iter_mut().for_each(|config| config.name = rename(&config.name));
+        self.drafts.iter_mut().for_each(|draft| draft.rename_configs(&renamed));
+        self.text = write_drafts(&self.drafts).text;
     }
 
     fn write_without(&self, configs: &[String]) -> WrittenDrafts {

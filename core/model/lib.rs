@@ -48,6 +48,7 @@ pub mod patience;
 pub mod plugin;
 pub mod primary;
 pub mod probes;
+pub mod project_clone;
 pub mod project_database;
 pub mod reach;
 pub mod retention;

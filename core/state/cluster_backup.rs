@@ -10,13 +10,14 @@ use crate::command::BackupSetting;
 use crate::table::hash_of;
 
 impl State {
-    pub fn list_backup_settings(&self) -> [BackupSetting; 3] {
+    pub fn list_backup_settings(&self) -> [BackupSetting; 4] {
         let settings = &self.cluster_backup;
         let schedule = settings.schedule.as_deref().unwrap_or(DEFAULT_BACKUP_SCHEDULE);
         [
             BackupSetting::Repository(settings.repository.clone()),
             BackupSetting::Schedule(schedule.to_owned()),
             BackupSetting::ReadOnly(settings.read_only),
+            BackupSetting::Prove(self.proof_schedule.as_ref().map(|setting| setting.schedule.clone())),
         ]
     }
 

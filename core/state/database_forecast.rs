@@ -126,6 +126,7 @@ fn names_database(command: &Command) -> bool {
         Command::Deploy { spec } => std::slice::from_ref(spec),
         Command::DeployServices { specs }
         | Command::DeployWithData { specs, .. }
+        | Command::DeployClone { specs, .. }
         | Command::DeployRelease { specs, .. } => specs,
         _ => &[],
     };

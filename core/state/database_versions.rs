@@ -34,7 +34,8 @@ pub enum DatabaseNeed {
     Return(DatabaseVersion),
     /// The server may have another version live than this one.
     Settle(DatabaseVersion),
-    /// If the files come from a backup that has a dump, the database comes from that too.
+    /// If the files come from a backup that has a dump, the database comes from that too. The copy of a clone's original
+    /// counts as such a backup.
     FromBackup,
 }
 
@@ -201,7 +202,7 @@ impl State {
             Some(BackupNeed::FirstStart) => self.find_kept_database(&slot.service).is_none(),
             Some(BackupNeed::ExistingData) | None => false,
         };
-        if is_from_backup {
+        if is_from_backup || self.find_copied_original(slot, generation).is_some() {
             return DatabaseNeed::FromBackup;
         }
         if let DataSource::Generation(taken) = pending.source

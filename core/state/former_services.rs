@@ -53,6 +53,7 @@ impl State {
             }
             Command::DeployServices { specs }
             | Command::DeployWithData { specs, .. }
+            | Command::DeployClone { specs, .. }
             | Command::DeployRelease { specs, .. } => {
                 let of_stacks = specs.iter().flat_map(|spec| &spec.stack).flat_map(|stack| &stack.services);
                 specs.iter().map(|spec| &spec.name).chain(of_stacks).collect()

@@ -60,6 +60,7 @@ mod patience;
 mod plain_texts;
 mod ports;
 mod prerequisites;
+mod project_clones;
 mod project_databases;
 mod project_forms;
 mod purges;
@@ -129,6 +130,7 @@ pub use part::PartSource;
 pub use part_update::PartUpdate;
 pub use plain_texts::name_earlier_secret;
 pub use prerequisites::{Prerequisite, ReturningMount};
+pub use project_clones::CloneRequest;
 pub use quorate_model::access::SecretPhase;
 use quorate_model::asset::{AssetVersion, ConfigBody, Package};
 use quorate_model::backup::BackupStatus;
@@ -173,6 +175,7 @@ pub use records::part_scope::PartScope;
 pub use records::patience::{PatienceChange, PatienceRecord, SlotPatience};
 pub use records::placement::{Hold, NodeSlots, SlotPorts};
 pub use records::plain_texts::{FormSecret, ReferringForm};
+pub use records::project_clones::{CloneStage, ProjectClone, ProjectProofs, ProofSchedule};
 pub use records::project_databases::{
     DatabasePresence, DatabaseTenure, KeptDatabase, LoginRecord, PasswordRotation, ProjectDatabaseRecord,
     SealedPassword,
@@ -263,6 +266,10 @@ pub struct State {
     pub release_backups: RecordTable<(GroupName, u64), ReleaseBackup>,
     /// The latest rollback of each project that was to bring data back too.
     pub data_rollbacks: RecordTable<GroupName, DataRollback>,
+    /// The rehearsal before each release that had one. The number 0 has the project's last one that no release has followed.
+    pub rehearsals: RecordTable<(GroupName, u64), Arc<quorate_model::project_clone::rehearsal::Rehearsal>>,
+    /// The projects that are clones of others.
+    pub project_clones: RecordTable<GroupName, ProjectClone>,
     pub holds: RecordTable<ServiceName, Hold>,
     /// The services that are being rebalanced, each with the revision of the request.
     pub rebalancing: RecordTable<ServiceName, Revision>,
@@ -328,6 +335,9 @@ pub struct State {
     pub backup_databases: RecordTable<SlotId, BackupDatabases>,
     /// The time of an operator's request for a backup, until that backup is made.
     pub backup_requests: RecordTable<SlotId, quorate_model::units::WallMs>,
+    /// The latest proofs of each project's backups.
+    pub proofs: RecordTable<GroupName, ProjectProofs>,
+    pub proof_schedule: Option<Arc<ProofSchedule>>,
     /// Which steps have run on the data of each slot, and on their copies and backups.
     pub step_histories: RecordTable<SlotId, SlotSteps>,
     /// The volumes of each stack, by the service that owns them.

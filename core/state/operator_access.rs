@@ -98,6 +98,17 @@ impl OperatorCheck<'_> {
                     self.state.candidates.get(&order.project).into_iter().flat_map(|it| it.changes.keys());
                 order.pruned.iter().chain(unfinished).try_for_each(|name| self.check_service(name))
             }
+            Influence::NewClone(specs, original) => {
+                self.check_original(original)?;
+                // The stack and the PostgreSQL of a clone run no code of the caller.
+                let mut containers =
+                    specs.iter().filter(|spec| spec.stack.is_none() && spec.database.is_none());
+                containers
+                    .try_for_each(|spec| self.check_spec(spec).and_then(|()| self.check_gained_secrets(spec)))
+            }
+            Influence::Original(project) => self.check_original(
+                self.state.project_clones.get(project).map_or(project, |it| &it.order.original),
+            ),
             Influence::UndoneRollout(service) => {
                 self.check_undone_project(service)?;
                 self.check_rollback(
@@ -163,6 +174,17 @@ impl OperatorCheck<'_> {
         // A new stack takes the data of the services that it names.
         spec.stack.iter().flat_map(|stack| &stack.services).try_for_each(|name| self.check_service(name))?;
         self.check_group_network(spec)?;
+        self.check_gained_secrets(spec)
+    }
+
+    /// A clone has the data and the secrets of its original, so it is for those who may deploy that.
+    fn check_original(&self, project: &GroupName) -> Result<(), OperatorDenial> {
+        let services = self.state.list_project_services(project);
+        services.into_iter().try_for_each(|service| self.check_released(&service.spec.name))
+    }
+
+    fn check_gained_secrets(&self, spec: &ServiceSpec) -> Result<(), OperatorDenial> {
+        let known = self.state.services.get(&spec.name);
         self.check_gained_project_secrets(spec)?;
         // An instance can print what it is given, so a secret of an admin's service would not stay secret.
         for name in spec.assets.stored_configs().map(|config| &config.name).chain(&spec.route.basic_auth) {

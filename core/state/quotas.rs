@@ -84,6 +84,7 @@ impl SpecMeter {
             Command::Deploy { spec } => std::slice::from_ref(spec),
             Command::DeployServices { specs }
             | Command::DeployWithData { specs, .. }
+            | Command::DeployClone { specs, .. }
             | Command::DeployRelease { specs, .. } => specs.as_slice(),
             _ => &[],
         });

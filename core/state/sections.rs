@@ -137,6 +137,10 @@ sections! {
     93 plain_texts Written::IfUsed,
     98 value_rollbacks Written::IfUsed,
     99 reserved_variables Written::IfUsed,
+    160 project_clones Written::IfUsed,
+    161 rehearsals Written::IfUsed,
+    162 proofs Written::IfUsed,
+    163 proof_schedule Written::IfUsed,
 }
 
 impl State {
@@ -193,6 +197,7 @@ section_hashes! {
     Option<quorate_model::names::AddressRange>: |range| range.as_ref().map_or(0, hash_of),
     Arc<ClusterBackup>: |backup| if **backup == ClusterBackup::default() { 0 } else { hash_of(backup) },
     Option<Arc<RebuildRecord>>: |rebuild| rebuild.as_ref().map_or(0, hash_of),
+    Option<Arc<crate::ProofSchedule>>: |setting| setting.as_ref().map_or(0, hash_of),
     u64: |count| if *count == 0 { 0 } else { hash_of(count) },
     bool: |is_on| u64::from(*is_on),
     Option<quorate_model::access::Role>: |role| role.as_ref().map_or(0, hash_of),

@@ -68,6 +68,7 @@ fn check_reserved_secrets(state: &State, command: &Command) -> Result<(), Operat
         Command::Deploy { spec } => check_spec(spec),
         Command::DeployServices { specs }
         | Command::DeployWithData { specs, .. }
+        | Command::DeployClone { specs, .. }
         | Command::DeployRelease { specs, .. } => specs.iter().try_for_each(|spec| check_spec(spec)),
         Command::ChangeAsset(name, AssetChange::PutConfig { .. } | AssetChange::DeleteConfig) => {
             check_name(name)

@@ -151,6 +151,9 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::DeployServices { .. }
         | Command::DeployWithData { .. }
         | Command::DeployRelease { .. }
+        | Command::DeployClone { .. }
+        | Command::SteerClone(..)
+        | Command::RecordCloneResult(..)
         | Command::AdvanceRelease { .. }
         | Command::RollBackWithData(_)
         | Command::EndClaim { .. }

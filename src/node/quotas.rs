@@ -57,6 +57,7 @@ pub(crate) fn check_specs(context: &NodeContext, commands: &[&Command]) -> Resul
                 | Command::DeployServices { .. }
                 | Command::DeployWithData { .. }
                 | Command::DeployRelease { .. }
+                | Command::DeployClone { .. }
         )
     }) {
         return Ok(());

@@ -49,6 +49,7 @@ report_extras! {
     probes: Option<std::sync::Arc<quorate_model::probes::ProbeReport>>;
     trials: Option<std::sync::Arc<quorate_model::trials::TrialReport>>;
     traffic: Option<std::sync::Arc<quorate_model::front::TrafficByService>>;
+    clones: std::sync::Arc<quorate_model::project_clone::findings::FindingsByClone>;
 }
 
 pub(super) fn pack_extras(report: &NodeReport) -> serde_json::Result<Cow<'_, FencingReport>> {

@@ -95,4 +95,7 @@ spec_extras! {
     project_database: Option<Box<quorate_model::project_database::ProjectDatabase>> = project_database, V0_14;
     before_release: quorate_model::project_database::BeforeRelease = before_release, V0_14;
     uses_database: Option<GroupName> = uses_database, V0_14;
+    clone_rules: Option<Box<spec::CloneRules>> = clone_rules, V0_14;
+    clone_of: Option<GroupName> = origin.clone_of, V0_14;
+    seal: Option<spec::SealedNetwork> = run.seal, V0_14;
 }

@@ -7,7 +7,10 @@ use quorate_model::document::{Field, YamlValue, yaml_text};
 use quorate_model::routes::{Route, TAKEOVER_LABEL};
 use quorate_model::spec::MAX_PAGE_BYTES;
 
-use super::extension_keys::{EXTENSION, PAGE_KEY, ROUTE_KEYS, TIMEOUT_KEY, list_addresses, list_scalars};
+use super::extension_keys::{
+    CLONE_COMMAND_KEYS, CLONE_REACH_KEY, EXTENSION, PAGE_KEY, ROUTE_KEYS, TIMEOUT_KEY, list_addresses,
+    list_scalars,
+};
 use super::keys::read_text;
 use super::private_ports::{note_taken_ports, withdraw_routed_port, write_exposed_ports};
 use super::project::ComposeProject;
@@ -200,6 +203,14 @@ fn guess_http_port(published: &[PublishedPort], exposed: Vec<u16>) -> Option<u16
 /// Writes the keys that a service file has too. The project's value applies to every service that has none of its own.
 pub(super) fn write_plain_keys(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
     let extension = &project.extension;
+    for service in services.iter_mut() {
+        let own = CLONE_COMMAND_KEYS.map(|key| (key, extension.find_own(&service.name, key)));
+        for (key, field) in own.into_iter().chain([(CLONE_REACH_KEY, extension.top.get(CLONE_REACH_KEY))]) {
+            if let Some(field) = field {
+                service.draft.set(key, field.to_yaml_value(), field);
+            }
+        }
+    }
     for service in services.iter_mut().filter(|service| !service.is_job) {
         // These are services of the cluster, which Compose would refuse in `depends_on`.
         if let Some(field) = extension.find_own(&service.name, "after").or(extension.top.get("after")) {

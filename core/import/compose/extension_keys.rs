@@ -23,7 +23,10 @@ pub(super) const ROUTE_KEYS: [&str; 6] =
 /// It limits the run of a job, or the answer of a service with a host name.
 pub(super) const TIMEOUT_KEY: &str = "timeout";
 pub(super) const PAGE_KEY: &str = "maintenance_page";
-const KEYS: [&str; 30] = [
+/// The commands that run in a clone, with the image of their service.
+pub(super) const CLONE_COMMAND_KEYS: [&str; 2] = ["on_clone", "on_proof"];
+pub(super) const CLONE_REACH_KEY: &str = "clone_may_reach";
+const KEYS: [&str; 33] = [
     "role",
     "copies",
     "max_loss",
@@ -49,6 +52,9 @@ const KEYS: [&str; 30] = [
     DATABASE_KEY,
     BEFORE_RELEASE_KEY,
     COPY_KEY,
+    "on_clone",
+    "on_proof",
+    CLONE_REACH_KEY,
     "schedule",
     "time_zone",
     "timeout",
@@ -80,7 +86,7 @@ impl<'a> ProjectExtension<'a> {
                     remedy,
                 );
             }
-            for misplaced in [DATABASE_KEY, BEFORE_RELEASE_KEY, COPY_KEY]
+            for misplaced in [DATABASE_KEY, BEFORE_RELEASE_KEY, COPY_KEY, CLONE_REACH_KEY]
                 .iter()
                 .filter_map(|key| extension.find_own(name, key))
             {
@@ -95,6 +101,10 @@ impl<'a> ProjectExtension<'a> {
                 "each service has its own role",
                 format!("move it to {EXTENSION} of a service"),
             );
+        }
+        for misplaced in CLONE_COMMAND_KEYS.iter().filter_map(|key| extension.top.get(key)) {
+            let remedy = format!("move it to {EXTENSION} of the service whose image has the command");
+            context.refuse(misplaced, "this command needs an image", remedy);
         }
         let has_host = !extension.list_values("host").is_empty();
         let is_shared = |key: &str| key == "time_zone" || (key == TIMEOUT_KEY && has_host);

@@ -90,6 +90,7 @@ impl ServiceChange<'_> {
                 database "database",
                 project_database "project_database",
                 before_release "before_release",
+                clone_rules "on_clone" unless self.is_inherited(|other| other.clone_rules == new.clone_rules),
                 uses_database "uses_database" unless self.is_inherited(|other| other.uses_database == new.uses_database),
                 front "front",
                 route "route",
@@ -189,9 +190,10 @@ impl ServiceChange<'_> {
     }
 
     fn is_open_volume(&self, volume: &Volume) -> bool {
-        let Volume { name, from, target: _, read_only: _, no_copy: _ } = volume;
+        let Volume { name, from, target: _, read_only: _, no_copy: _, part } = volume;
         let mut users = self.scope.own.iter().filter(|spec| spec.uses_stack_volume(name));
-        from.as_ref().is_none_or(|owner| self.new.stack_owner() == Some(owner))
+        part.is_none()
+            && from.as_ref().is_none_or(|owner| self.new.stack_owner() == Some(owner))
             && users.all(|user| find_host_access(&self.scope.restriction.deployed, user).is_none())
     }
 

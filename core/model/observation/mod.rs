@@ -100,6 +100,8 @@ pub struct NodeReport {
     pub probes: Option<Arc<ProbeReport>>,
     /// `None` if the node finds nothing out for releases, as in a cell or before release 0.14.
     pub trials: Option<Arc<TrialReport>>,
+    /// What the node has found out about the clones that it runs.
+    pub clones: Arc<crate::project_clone::findings::FindingsByClone>,
 }
 
 impl NodeReport {
@@ -135,6 +137,7 @@ impl NodeReport {
             strain: None,
             probes: None,
             trials: None,
+            clones: Arc::default(),
         }
     }
 
@@ -189,6 +192,7 @@ impl NodeReport {
             strain,
             probes,
             trials,
+            clones,
             heartbeat: _,
             last_answered: _,
             usage: _,
@@ -198,6 +202,8 @@ impl NodeReport {
             && (pid, guard, patience, executors) == (&other.pid, &other.guard, &other.patience, &other.executors)
             && *units == other.units
             && *trials == other.trials
+            && clones.keys().eq(other.clones.keys())
+            && clones.values().zip(other.clones.values()).all(|(one, other)| one.is_same_status(other))
             && room.is_same_status(&other.room)
             && *network_health == other.network_health
             && *freezes == other.freezes

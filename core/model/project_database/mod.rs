@@ -47,6 +47,19 @@ pub enum BeforeRelease {
     #[default]
     Nothing,
     Backup,
+    Rehearse,
+    RehearseAndBackup,
+}
+
+impl BeforeRelease {
+    pub fn takes_backup(self) -> bool {
+        matches!(self, Self::Backup | Self::RehearseAndBackup)
+    }
+
+    /// True if `quorate deploy` releases to a clone first.
+    pub fn rehearses(self) -> bool {
+        matches!(self, Self::Rehearse | Self::RehearseAndBackup)
+    }
 }
 
 /// The name of a database. It may need quoting, both in SQL and in a URL.

@@ -110,6 +110,7 @@ impl ServiceSpec {
                 restricted: self.origin.restricted,
                 address_of: Some(self.name.clone()),
                 one_off_of: None,
+                clone_of: None,
             },
             ..Self::new(name, workload)
         })

@@ -154,6 +154,7 @@ impl ServiceSpec {
         );
         out.insert_if_some("stack", self.stack.as_deref().map(stack::stack_yaml));
         super::project_database::insert_keys(&mut out, self);
+        super::clone_keys::insert_keys(&mut out, self);
         out.insert_if_some("state", state::state_yaml(&self.state));
         out.insert("resources", resources::resources_yaml(self.resources));
         out.insert("placement", placement::placement_yaml(&self.placement, self.relations()));

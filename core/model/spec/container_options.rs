@@ -159,6 +159,9 @@ pub struct Volume {
     /// True if an empty volume is not filled from the image.
     #[serde(skip_serializing_if = "is_default")]
     pub no_copy: bool,
+    /// The file or folder in the volume that is mounted, if that is not the whole. Only a clone has this, and no file sets it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub part: Option<String>,
 }
 
 #[rustfmt::skip]
@@ -462,6 +465,7 @@ fn parse_volume(item: &Field<'_>) -> Option<Volume> {
             field.parse_with(256, "name the service that keeps the volume", str::parse)
         })?,
         no_copy: flag("no_copy")?,
+        part: None,
     };
     if volume.from.is_some() && volume.target.is_none() {
         return map.report_missing("target", "write target: /data");

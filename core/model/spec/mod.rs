@@ -9,6 +9,9 @@ mod address_holder;
 mod assets;
 mod backup;
 mod canonical;
+mod clone_keys;
+mod clone_recipe;
+mod clone_rules;
 mod closed_ports;
 mod cluster_facts;
 mod command_words;
@@ -54,6 +57,7 @@ mod restart;
 mod role;
 mod route;
 mod runtime;
+mod seal;
 mod secrets;
 mod service;
 mod stack;
@@ -78,6 +82,8 @@ pub use backup::{
     BACKUP_SECRET, DEFAULT_BACKUP_SCHEDULE, DataBackupPolicy, MAX_BACKUP_PAUSE, MAX_KEPT_BACKUPS,
     parse_backup_schedule, parse_repository,
 };
+pub use clone_recipe::{CloneRecipe, name_clone_server};
+pub use clone_rules::{CloneRules, SealedNetwork};
 pub use closed_ports::{ClosedAddresses, ClosedPort};
 pub use cluster_facts::ClusterFacts;
 pub use command_words::split_words;

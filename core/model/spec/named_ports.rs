@@ -69,6 +69,23 @@ impl ServiceSpec {
         self.list_host_ports(&[]).iter().filter(|(_, port)| port.host == AUTO).count()
     }
 
+    /// Lets State choose all host ports of a container. A health check stays on its port.
+    pub(super) fn make_ports_automatic(&mut self) {
+        let Workload::Container(container) = &mut self.workload else { return };
+        let probed =
+            self.health.check.as_mut().and_then(|check| check.probe.port_mut()).filter(|it| **it != AUTO);
+        if let Some(port) = probed
+            && let Some(at) = container.ports.iter().position(|mapping| mapping.host == *port)
+        {
+            *port = AUTO;
+            self.ports.probed = (at > 0)
+                .then(|| self.ports.published.entry(at).or_insert_with(|| "check".to_owned()).clone());
+        }
+        for port in &mut container.ports {
+            (port.host, port.address) = (AUTO, None);
+        }
+    }
+
     /// True if the spec has to pass through [`Self::with_ports`] before it can start.
     pub fn has_ports_to_resolve(&self) -> bool {
         use HealthProbe::{Grpc, Http, Tcp};

@@ -240,6 +240,7 @@ pub(super) fn parse_service_document(
     let spec = front::add_front(&map, spec)?;
     let spec = primary::add_primary(&map, spec, defaults.knows_auto_sync)?;
     let spec = project_database::add_used_database(&map, spec)?;
+    let spec = super::clone_keys::add_clone_rules(&map, spec)?;
     let mut spec = super::private_ports::add_listen(&map, spec)?;
     if let Some(field) = map.get("role").filter(|_| !is_job) {
         spec.recorded_role = super::role::parse_role(&field, spec.allows_either_role())?;

@@ -12,8 +12,11 @@ use crate::project_database::{BeforeRelease, DatabaseName, ProjectDatabase};
 const MAX_ITEMS: usize = 64;
 const MAX_EXTENSION_BYTES: usize = 63;
 const NAME_REMEDY: &str = "give the database another name, such as name: shop";
-const BEFORE_RELEASE_NAMES: [(&str, BeforeRelease); 2] =
-    [("nothing", BeforeRelease::Nothing), ("backup", BeforeRelease::Backup)];
+const BEFORE_RELEASE_NAMES: [(&str, BeforeRelease); 3] = [
+    ("nothing", BeforeRelease::Nothing),
+    ("backup", BeforeRelease::Backup),
+    ("rehearse", BeforeRelease::Rehearse),
+];
 
 impl ServiceSpec {
     /// True for a stack whose file has a database, and neither files nor copies of them. An image may still bring a `VOLUME`.
@@ -27,7 +30,16 @@ impl ServiceSpec {
 /// Reads the keys of a stack's owner.
 pub(super) fn add_owner_keys(map: &Fields<'_>, mut spec: ServiceSpec) -> Option<ServiceSpec> {
     if let Some(field) = map.get("before_release") {
-        spec.before_release = field.parse_choice(&BEFORE_RELEASE_NAMES)?;
+        let items = field.parse_list(BEFORE_RELEASE_NAMES.len())?;
+        let chosen =
+            items.iter().map(|item| item.parse_choice(&BEFORE_RELEASE_NAMES)).collect::<Option<Vec<_>>>()?;
+        spec.before_release =
+            match [BeforeRelease::Rehearse, BeforeRelease::Backup].map(|it| chosen.contains(&it)) {
+                [false, false] => BeforeRelease::Nothing,
+                [false, true] => BeforeRelease::Backup,
+                [true, false] => BeforeRelease::Rehearse,
+                [true, true] => BeforeRelease::RehearseAndBackup,
+            };
     }
     if let Some(field) = map.get("project_database") {
         spec.project_database = Some(Box::new(parse_project_database(&field, spec.group.as_ref()?)?));
@@ -97,8 +109,12 @@ pub(super) fn insert_keys(out: &mut YamlMapBuilder, spec: &ServiceSpec) {
         keys.insert_texts("shared_with", &Vec::from_iter(&database.shared_with));
         out.insert("project_database", keys.into_value());
     }
-    let takes_backup = spec.before_release == BeforeRelease::Backup;
-    out.insert_if_some("before_release", takes_backup.then(|| yaml_text("backup")));
+    match spec.before_release {
+        BeforeRelease::Nothing => {}
+        BeforeRelease::Backup => out.insert("before_release", yaml_text("backup")),
+        BeforeRelease::Rehearse => out.insert("before_release", yaml_text("rehearse")),
+        BeforeRelease::RehearseAndBackup => out.insert_texts("before_release", &["rehearse", "backup"]),
+    }
     out.insert_if_some("uses_database", spec.uses_database.as_ref().map(yaml_text));
 }
 

@@ -10,6 +10,6 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("project_database.extensions", "list", "none", "extensions: [pg_trgm]", "Extensions of PostgreSQL that are created in the database"),
     key("project_database.adopt", "true or false", "`false`", "adopt: true", "Takes over an existing database of that name, instead of creating one"),
     key("project_database.shared_with", "list", "none", "shared_with: [reports]", "Other projects that may use the database"),
-    key("before_release", "nothing or backup", "`nothing`", "before_release: backup", "For the service GROUP.stack: takes a backup before each release, so that a rollback can bring back the data too").rank_last(),
+    key("before_release", "nothing, backup, rehearse or a list", "`nothing`", "before_release: backup", "For the service GROUP.stack: takes a backup before each release, so that a rollback can bring back the data too, or has `quorate deploy` rehearse it on a clone").rank_last(),
     key("uses_database", "name", "none", "uses_database: shop", "For a container: the project whose database it uses. It gets DATABASE_URL, and ${DATABASE_HOST} and the other parts are inserted into its texts").rank_last(),
 ];

@@ -41,7 +41,7 @@ macro_rules! visibility {
 visibility! {
     ServiceSpec {
         shown: name group labels runbook recorded_role image_pin replicas exclusive priority keep_on_isolation patience starts_first overlaps
-            origin run listen stack project_database before_release uses_database;
+            origin run listen stack project_database before_release uses_database clone_rules;
         filtered: workload container ports addresses assets hooks state job primary database resources placement
             relations health stop restart update machine front route
     }
@@ -59,7 +59,7 @@ visibility! {
     spec::PortMapping { shown: address host container transport }
     spec::Mount { shown: source target read_only }
     spec::MountOptions { shown: external selinux }
-    spec::Volume { shown: name target read_only from no_copy }
+    spec::Volume { shown: name target read_only from no_copy part }
     spec::UnitWorkload { shown: ; filtered: source limits }
     spec::MachineWorkload { shown: image memory cpus network graphics; filtered: boot }
     spec::MachineOptions { shown: disposable disk_size; filtered: user_data network_config }

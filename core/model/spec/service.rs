@@ -71,6 +71,8 @@ pub struct ServiceSpec {
     pub before_release: BeforeRelease,
     /// The project whose database this container uses. It gets the address and the password at its start.
     pub uses_database: Option<GroupName>,
+    /// What happens in a clone of the container's project.
+    pub clone_rules: Option<Box<super::CloneRules>>,
 
     /// Set if the service is a job.
     pub job: Option<Arc<JobPolicy>>,
@@ -123,6 +125,8 @@ pub struct SpecOrigin {
     pub address_of: Option<ServiceName>,
     /// Set in the job of a one-off container: the service whose image and volumes it has.
     pub one_off_of: Option<ServiceName>,
+    /// Set in each service of a clone: the project that it is a clone of.
+    pub clone_of: Option<GroupName>,
 }
 
 /// What a node and its guard note in their own copy of a spec, for one run.
@@ -138,6 +142,8 @@ pub struct RunNotes {
     pub keeper_data: Option<KeeperData>,
     /// What the cluster knows about the volumes of the container's stack.
     pub volume_ledger: Option<Box<VolumeLedger>>,
+    /// Set once the node has sealed the network of the container's clone.
+    pub seal: Option<super::SealedNetwork>,
 }
 
 impl ServiceSpec {
@@ -152,6 +158,7 @@ impl ServiceSpec {
             project_database: None,
             before_release: BeforeRelease::Nothing,
             uses_database: None,
+            clone_rules: None,
             workload,
             container: None,
             machine: None,
@@ -279,6 +286,7 @@ pub(super) const KEYS: &[&[KeyDoc]] = &[
     route::KEYS,
     stack::KEYS,
     super::project_database_keys::KEYS,
+    super::clone_rules::KEYS,
     stop::KEYS,
     assets::KEYS,
     restart::KEYS,

@@ -36,6 +36,7 @@ pub fn adds_data(command: &Command) -> bool {
             | Command::DeployServices { .. }
             | Command::DeployWithData { .. }
             | Command::DeployRelease { .. }
+            | Command::DeployClone { .. }
             | Command::ChangeAsset(_, AssetChange::PutConfig { .. } | AssetChange::Publish(_))
     )
 }

@@ -124,6 +124,7 @@ pub(crate) fn describe_request(command: &Command) -> String {
         Command::Deploy { spec } => format!("deploy {}", spec.name),
         Command::DeployServices { specs }
         | Command::DeployWithData { specs, .. }
+        | Command::DeployClone { specs, .. }
         | Command::DeployRelease { specs, .. } => {
             let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
             format!("deploy {}", names.join(", "))

@@ -44,6 +44,7 @@ impl OperatorCommand {
     pub(crate) fn of(command: &Command) -> Option<Self> {
         Some(match command {
             Command::DeployServices { .. } | Command::DeployRelease { .. } => Self::DeployFile,
+            Command::DeployClone { .. } => Self::DeployFile,
             Command::Deploy { .. } => Self::DeployService,
             Command::DeployWithData { .. } => Self::DeployWithData,
             Command::Scale { .. } => Self::Scale,
@@ -96,6 +97,8 @@ impl OperatorCommand {
             | Command::ChangeSession(
                 SessionChange::Open(..) | SessionChange::Close(_) | SessionChange::Expire(_),
             )
+            | Command::SteerClone(..)
+            | Command::RecordCloneResult(..)
             | Command::Bootstrap { .. }
             | Command::Recover(_)
             | Command::AdmitNode(_)

@@ -294,6 +294,9 @@ impl ComposeProject {
         let own_database = self.own_database.map(|before| match before {
             BeforeRelease::Nothing => format!("database: {SERVICE_NAME}"),
             BeforeRelease::Backup => format!("database: {SERVICE_NAME}, before_release: backup"),
+            BeforeRelease::Rehearse | BeforeRelease::RehearseAndBackup => {
+                unreachable!("the command line rehearses")
+            }
         });
         if self.shipping.is_stateless {
             text.extend(own_database.map(|keys| format!("x-quorate: {{{keys}}}\n")));

@@ -96,6 +96,7 @@ impl EntryApplier<'_> {
             Command::Deploy { spec } => check(&spec.name),
             Command::DeployServices { specs }
             | Command::DeployWithData { specs, .. }
+            | Command::DeployClone { specs, .. }
             | Command::DeployRelease { specs, .. } => specs.iter().try_for_each(|spec| check(&spec.name)),
             Command::Restart { service } if self.state.services.get(service).is_some_and(|it| it.stopped) => {
                 check(service)

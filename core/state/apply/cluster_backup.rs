@@ -8,7 +8,7 @@ use quorate_model::spec::{BACKUP_SECRET, ServiceSpec};
 use super::{CommandResult, EntryApplier, refused};
 use crate::command::{BackupSetting, ClusterBackupStep};
 use crate::event::Event;
-use crate::{Act, Rejection, Reply, State, advise};
+use crate::{Act, ProofSchedule, Rejection, Reply, State, advise};
 
 impl EntryApplier<'_> {
     pub(super) fn set_backup_settings(&mut self, changes: &[BackupSetting]) -> CommandResult {
@@ -19,6 +19,12 @@ impl EntryApplier<'_> {
                 BackupSetting::Repository(repository) => settings.repository.clone_from(repository),
                 BackupSetting::Schedule(schedule) => settings.schedule = Some(schedule.clone()),
                 BackupSetting::ReadOnly(is_on) => settings.read_only = *is_on,
+                BackupSetting::Prove(schedule) => {
+                    let begin = |schedule: &String| {
+                        Arc::new(ProofSchedule { schedule: schedule.clone(), since: self.at })
+                    };
+                    changed.proof_schedule = schedule.as_ref().map(begin);
+                }
             }
         }
         if changed.list_backup_settings() == self.state.list_backup_settings() {
@@ -35,6 +41,7 @@ impl EntryApplier<'_> {
             changed.cluster_backup = Arc::new(changed.cluster_backup.only_settings());
         }
         self.state.cluster_backup = changed.cluster_backup;
+        self.state.proof_schedule = changed.proof_schedule;
         self.state.cluster.settings_changed = self.state.revision;
         self.lapse_with_services();
         let texts = changes.iter().map(|change| format!("{} = {}", change.name(), change.value()));

@@ -67,6 +67,7 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn require_backups(&self, slot: &SlotId) -> Result<Cow<'_, DataBackupPolicy>, Rejection> {
+        self.state.check_not_of_clone(slot)?;
         let policy = self.state.backup_policy(slot);
         policy.ok_or_else(|| {
             refused(format!("{} has no backups", slot.service), "add state.backup to its file")

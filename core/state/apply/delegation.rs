@@ -178,6 +178,7 @@ impl EntryApplier<'_> {
             Command::Deploy { spec } => vec![&spec.name],
             Command::DeployServices { specs }
             | Command::DeployWithData { specs, .. }
+            | Command::DeployClone { specs, .. }
             | Command::DeployRelease { specs, .. } => specs.iter().map(|spec| &spec.name).collect(),
             Command::Scale { service, .. }
             | Command::Restart { service }

@@ -71,6 +71,7 @@ mod operations;
 mod operator_tests;
 mod patience;
 mod primaries;
+mod project_clones;
 #[cfg(test)]
 mod project_database_tests;
 mod project_databases;
@@ -364,6 +365,9 @@ impl EntryApplier<'_> {
             Command::ChangeDelegation(step) => self.change_delegation(step),
             Command::DeployWithData { specs, data } => self.deploy_with_data(specs, data),
             Command::DeployRelease { specs, order } => self.deploy_release(specs, order),
+            Command::DeployClone { specs, release, order } => self.deploy_clone(specs, release, order),
+            Command::SteerClone(clone, action) => self.steer_clone(clone, action),
+            Command::RecordCloneResult(project, result) => self.record_clone_result(project, result),
             Command::AdvanceRelease { project, number, step } => self.advance_release(project, *number, step),
             Command::ChangeData(slot, change) => self.change_data_with_release(slot, change),
             Command::SetExecRole(role) => Ok(self.set_exec_role(*role)),
@@ -417,6 +421,8 @@ impl EntryApplier<'_> {
             | Command::ChangeAsset(..)
             | Command::SeparateValues(..)
             | Command::ReserveVariables(_)
+            | Command::SteerClone(..)
+            | Command::RecordCloneResult(..)
             | Command::SteerDatabase(..)
             | Command::ReportDatabaseDuty(..)
             | Command::ExpireDatabase(..)
@@ -452,6 +458,7 @@ impl EntryApplier<'_> {
             Command::Deploy { spec } => service(&spec.name),
             Command::DeployServices { specs }
             | Command::DeployWithData { specs, .. }
+            | Command::DeployClone { specs, .. }
             | Command::DeployRelease { specs, .. } => {
                 specs.iter().filter_map(|spec| service(&spec.name)).max_by_key(|(_, changed)| *changed)
             }

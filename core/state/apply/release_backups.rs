@@ -2,7 +2,6 @@
 
 use quorate_model::data_backup::BackupNews;
 use quorate_model::ids::{GroupName, SlotId};
-use quorate_model::project_database::BeforeRelease;
 use quorate_model::spec::ServiceSpec;
 
 use super::{EntryApplier, limits, refused, truncate_text};
@@ -14,7 +13,7 @@ use crate::{
 /// The owner of the stack, if it asks for a backup before each release.
 fn find_asking_owner(members: &ReleaseMembers) -> Option<&ServiceSpec> {
     let mut specs = members.values().map(|member| &*member.spec);
-    specs.find(|spec| spec.stack.is_some() && spec.before_release == BeforeRelease::Backup)
+    specs.find(|spec| spec.stack.is_some() && spec.before_release.takes_backup())
 }
 
 impl EntryApplier<'_> {

@@ -348,6 +348,7 @@ impl EntryApplier<'_> {
         self.state.releases.remove(&(project.clone(), number));
         self.state.value_rollbacks.remove(&(project.clone(), number));
         self.state.release_backups.remove(&(project.clone(), number));
+        self.state.rehearsals.remove(&(project.clone(), number));
     }
 
     /// Follows the removal of a service. The releases go with the last service of their project.
@@ -364,6 +365,8 @@ impl EntryApplier<'_> {
         self.state.candidates.remove(project);
         self.state.release_trials.remove(project);
         self.state.data_rollbacks.remove(project);
+        self.state.rehearsals.remove(&(project.clone(), 0));
+        self.state.proofs.remove(project);
         self.remove_earlier_values(project);
     }
 }

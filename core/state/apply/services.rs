@@ -477,6 +477,7 @@ impl EntryApplier<'_> {
         let about = |path: &'static str| move |refusal: Rejection| refusal.about(name, path);
         let exclusive = exclusive || spec.holds_addresses();
         self.check_addresses(spec).map_err(about("address"))?;
+        self.check_clone_membership(spec)?;
         if spec.stack.is_some() && spec.replicas != 1 {
             return Err(refused(
                 format!("{name} is a stack, and cannot be scaled"),

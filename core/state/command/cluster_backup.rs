@@ -12,6 +12,8 @@ pub enum BackupSetting {
     Repository(Option<String>),
     Schedule(String),
     ReadOnly(bool),
+    /// The schedule by which backups are proven.
+    Prove(Option<String>),
 }
 
 impl BackupSetting {
@@ -25,7 +27,10 @@ impl BackupSetting {
             ("backup.read_only", "on" | "true") => Ok(Self::ReadOnly(true)),
             ("backup.read_only", "off" | "false") => Ok(Self::ReadOnly(false)),
             ("backup.read_only", _) => Err("it is either on or off".to_owned()),
-            _ => Err("it is none of backup.repository, backup.schedule and backup.read_only".to_owned()),
+            ("backup.prove", "off") => Ok(Self::Prove(None)),
+            ("backup.prove", _) => parse_backup_schedule(value).map(Some).map(Self::Prove),
+            _ => Err("it is none of backup.repository, backup.schedule, backup.prove and backup.read_only"
+                .to_owned()),
         }
     }
 
@@ -34,13 +39,14 @@ impl BackupSetting {
             Self::Repository(_) => "backup.repository",
             Self::Schedule(_) => "backup.schedule",
             Self::ReadOnly(_) => "backup.read_only",
+            Self::Prove(_) => "backup.prove",
         }
     }
 
     pub fn value(&self) -> &str {
         match self {
-            Self::Repository(Some(text)) | Self::Schedule(text) => text,
-            Self::Repository(None) | Self::ReadOnly(false) => "off",
+            Self::Repository(Some(text)) | Self::Schedule(text) | Self::Prove(Some(text)) => text,
+            Self::Repository(None) | Self::ReadOnly(false) | Self::Prove(None) => "off",
             Self::ReadOnly(true) => "on",
         }
     }

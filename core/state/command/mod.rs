@@ -10,6 +10,7 @@ mod jobs;
 mod nodes;
 mod placement;
 mod primaries;
+mod project_clones;
 mod project_databases;
 mod proposal;
 mod releases;
@@ -29,6 +30,7 @@ pub use jobs::{AttemptId, JobAction, RunStep, SessionChange, Tick};
 pub use nodes::{CloneChange, FoundSlot, NodeAdmission, Recovery, RecoveryCause};
 pub use placement::{HoldChange, RebalanceStep};
 pub use primaries::{PrimaryChange, PrimaryStep};
+pub use project_clones::{CloneAction, CloneOrder, CloneResult};
 pub use project_databases::{DatabaseAction, DatabaseDuty, DatabaseTask, DutyOutcome};
 pub use proposal::{Actor, Proposal};
 use quorate_model::access::{NewToken, SecretPhase, TokenDigest};
@@ -419,6 +421,16 @@ pub enum Command {
     ExpireDatabase(GroupName, WallMs),
     /// Chooses other data for a stack, and starts another release on them.
     RollBackWithData(Box<DataRollbackOrder>),
+    /// Makes a clone of a project, or deploys another release to one. The reply is that of `DeployRelease`.
+    DeployClone {
+        #[serde(with = "quorate_formats::stored")]
+        specs: Vec<Arc<ServiceSpec>>,
+        release: Box<ReleaseOrder>,
+        order: Box<CloneOrder>,
+    },
+    SteerClone(GroupName, CloneAction),
+    /// Asks for a proof of this project's newest backup, or records what a clone of it has shown.
+    RecordCloneResult(GroupName, CloneResult),
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

@@ -13,6 +13,7 @@ pub fn shell_line(command: &Command) -> Option<String> {
         Command::Deploy { .. }
         | Command::DeployServices { .. }
         | Command::DeployWithData { .. }
+        | Command::DeployClone { .. }
         | Command::DeployRelease { .. } => "deploy -f FILE_WITH_THIS_SPEC".to_owned(),
         Command::Silence { key, span, .. } if span.0 > 0 => format!("silence {key} --for {span}"),
         other => other.row().words?,

@@ -35,6 +35,10 @@ pub(crate) enum Influence<'a> {
     /// The same, and the version that the service has in this release.
     OneOff(&'a ServiceName, Option<u64>),
     Database(&'a GroupName, DatabaseAction),
+    /// The services of a clone, and its original.
+    NewClone(&'a [Arc<ServiceSpec>], &'a GroupName),
+    /// A project, or the original of a clone with this name.
+    Original(&'a GroupName),
     Operation(OperationId),
     Config(&'a AssetName),
     Artifact(&'a AssetName),
@@ -109,10 +113,12 @@ impl Command {
                 asked(Level::V0_12, Nothing, format!("settings set {RANGE_SETTING}={}", format_range(*range)))
             }
             Self::SetBackupSettings(changes) => {
+                let has_proofs = changes.iter().any(|it| matches!(it, super::BackupSetting::Prove(_)));
+                let level = if has_proofs { Level::V0_14 } else { Level::V0_13 };
                 let changes = Vec::from_iter(
                     changes.iter().map(|change| format!("{}={}", change.name(), change.value())),
                 );
-                asked(Level::V0_13, Nothing, format!("settings set {}", changes.join(" ")))
+                asked(level, Nothing, format!("settings set {}", changes.join(" ")))
             }
             Self::AdvanceClusterBackup(_) => recorded(Level::V0_13),
             Self::RequireEncryption { on } => {
@@ -177,6 +183,16 @@ impl Command {
                 let prune = if order.pruned.is_empty() { "" } else { " --prune" };
                 let words = format!("deploy {}{prune}{}", names.join(", "), data.unwrap_or_default());
                 asked(level, Influence::Release(specs, order), words)
+            }
+            Self::DeployClone { specs, release, order } => {
+                let words = format!("deploy --name {} --data-from {}", release.project, order.original);
+                asked(Level::V0_14, Influence::NewClone(specs, &order.original), words)
+            }
+            Self::SteerClone(clone, action) => {
+                asked(Level::V0_14, Influence::Original(clone), action.to_command_line(clone))
+            }
+            Self::RecordCloneResult(project, result) => {
+                asked(Level::V0_14, Influence::Original(project), result.to_command_line(project))
             }
             Self::AdvanceRelease { step, .. } => recorded(step.required_level()),
             Self::Scale { service, replicas } => {

@@ -20,6 +20,7 @@ pub(crate) mod patience;
 pub(crate) mod placement;
 pub(crate) mod plain_texts;
 pub(crate) mod primaries;
+pub(crate) mod project_clones;
 pub(crate) mod project_databases;
 pub(crate) mod recovery;
 pub(crate) mod release_backups;
