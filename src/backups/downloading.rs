@@ -26,7 +26,7 @@ use crate::restic::{Restic, require_success, transfer_time};
 use crate::restic_run::{ResticCaller, run_watched};
 use crate::work_folder::{STATE, count_entries};
 
-const DRAFT: &str = "draft";
+pub(crate) const DRAFT: &str = "draft";
 pub(crate) const STATE_MODE: u32 = 0o755;
 const BLOCK_BYTES: u64 = 4_096;
 
@@ -112,9 +112,19 @@ impl<'a> DownloadPlan<'a> {
 
     /// Makes `folder` anew, with the state folder in it.
     pub(crate) fn download(&self, state: &State, slot: &SlotId, folder: &Path) -> anyhow::Result<()> {
-        let path = folder.join(DRAFT);
-        build_folder(folder, |draft| match &self.parts[..] {
-            [only] if only.backup.slot == *slot => only.restore_into(draft, &path).map(drop),
+        build_folder(folder, |draft| self.fill_draft(state, slot, draft, &folder.join(DRAFT)))
+    }
+
+    /// Makes the state folder in an empty draft, which is at `path`.
+    pub(crate) fn fill_draft(
+        &self,
+        state: &State,
+        slot: &SlotId,
+        draft: &OpenFolder,
+        path: &Path,
+    ) -> anyhow::Result<()> {
+        match &self.parts[..] {
+            [only] if only.backup.slot == *slot => only.restore_into(draft, path).map(drop),
             former => {
                 let target = draft.create_folder(STATE, STATE_MODE)?;
                 for part in former {
@@ -127,7 +137,7 @@ impl<'a> DownloadPlan<'a> {
                     !self.volumes.is_empty() && !self.volumes.contains(volume)
                 })?)
             }
-        })
+        }
     }
 }
 

@@ -4,9 +4,11 @@
 //!
 //! `backup_folder` is about another kind of backup: the snapshots of the cluster's own state.
 
+mod background;
 pub mod backup_folder;
 mod catalog;
 mod choosing;
+mod clone_data;
 mod cluster_catalog;
 pub mod cluster_snapshots;
 mod damage;
@@ -43,9 +45,11 @@ mod s3_fault_tests;
 mod saving;
 mod staging;
 mod step_tags;
+mod tree_copying;
 mod verifying;
 mod work_folder;
 
+pub use clone_data::{fetch_clone_data, lacks_clone_data};
 pub use database_tools::DatabaseTools;
 pub use node::{BackupNode, FreezeWitness};
 pub use own_folders_swap::swap_own_folders;

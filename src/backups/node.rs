@@ -14,11 +14,11 @@ use quorate_host::instance_folder::InstanceOwner;
 use quorate_host::layout::DataLayout;
 use quorate_host::system::Account;
 use quorate_model::data_backup::BackupNews;
-use quorate_model::ids::{AssetName, InstanceId, NodeId, SlotId};
+use quorate_model::ids::{AssetName, GroupName, InstanceId, NodeId, SlotId};
 use quorate_model::moment::DataMoment;
 use quorate_model::room::DiskAmount;
 use quorate_state::State;
-use quorate_state::command::DataChange;
+use quorate_state::command::{CloneAction, DataChange};
 
 /// Captures something else at the moment at which the files are frozen. A copy may freeze several times, and shows the last.
 pub trait FreezeWitness {
@@ -63,6 +63,10 @@ pub trait BackupNode: Send + Sync + 'static {
     fn explain_wait(&self, id: &InstanceId, why: Option<String>);
     /// Reports to the cluster, and waits until this node's State has the report. Returns false if that did not happen.
     fn record_change(&self, slot: &SlotId, change: DataChange) -> bool;
+    /// The same for a step in the life of a clone.
+    fn steer_clone(&self, _clone: &GroupName, _action: CloneAction) -> bool {
+        false
+    }
 
     /// Books room on the file system that has `folder`, which may be any. Keep the booking until the data are written. A
     /// node erases data that it has put aside if that makes them fit. The error is a [`NoRoom`], and names the sizes.

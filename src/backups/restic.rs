@@ -27,6 +27,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::BackupNode;
+use crate::background::BACKGROUND_NICENESS;
 use crate::catalog::{BackupCatalog, BackupMaker, CatalogEntry};
 use crate::restic_run::{ResticCaller, ResticFailure, TimeLimits, explain_failure, run_watched};
 use crate::work_folder::{CACHE, FOLDERS, STATE, open_work_root, work_root};
@@ -41,8 +42,6 @@ pub(crate) const CHECK: [&str; 4] = ["check", "--quiet", "--no-lock", "--with-ca
 /// The time for a call that moves no data.
 pub(crate) const SHORT_CALL: TimeLimits =
     TimeLimits { usual: Duration::from_secs(30), longest: Duration::from_secs(120) };
-/// restic usually leaves the processors to the services.
-const BACKGROUND_NICENESS: i32 = 10;
 const TIGHT_DISK_BYTES: u64 = 512 << 20;
 const MAX_OUTPUT_BYTES: usize = 32 << 20;
 /// restic's exit code if it has made a snapshot that lacks some files.
@@ -91,6 +90,8 @@ pub(crate) struct Restic<'a> {
     program: PathBuf,
     variables: Variables,
     pub(crate) cache: PathBuf,
+    /// A folder that restic uses in place of what it has cached on this node.
+    pub(crate) separate_cache: Option<PathBuf>,
     us: BackupMaker,
     niceness: i32,
     pub(crate) caller: ResticCaller<'a>,
@@ -122,6 +123,7 @@ impl<'a> Restic<'a> {
             program,
             variables,
             cache,
+            separate_cache: None,
             us,
             niceness: BACKGROUND_NICENESS,
             caller,
@@ -148,6 +150,7 @@ impl<'a> Restic<'a> {
             program,
             variables,
             cache,
+            separate_cache: None,
             us,
             niceness: BACKGROUND_NICENESS,
             caller,
@@ -160,8 +163,8 @@ impl<'a> Restic<'a> {
     }
 
     pub(crate) fn for_caller<'b>(&self, caller: ResticCaller<'b>) -> Restic<'b> {
-        let Self { repository, program, variables, cache, us, niceness, .. } = self.clone();
-        Restic { repository, program, variables, cache, us, niceness, caller }
+        let Self { repository, program, variables, cache, separate_cache, us, niceness, .. } = self.clone();
+        Restic { repository, program, variables, cache, separate_cache, us, niceness, caller }
     }
 
     /// For the upload of a dump. It gets the priority of a service, because the dump holds its locks until it has ended.
@@ -415,7 +418,8 @@ impl<'a> Restic<'a> {
             .env("PATH", DEFAULT_PATH)
             .envs(inherited)
             .envs(&self.variables);
-        command.env("RESTIC_REPOSITORY", &self.repository).env("RESTIC_CACHE_DIR", &self.cache);
+        let cache = self.separate_cache.as_ref().unwrap_or(&self.cache);
+        command.env("RESTIC_REPOSITORY", &self.repository).env("RESTIC_CACHE_DIR", cache);
         command.env("TMPDIR", &self.cache).env("TZ", "UTC").env("LC_ALL", "C").stdin(Stdio::null());
         let niceness = self.niceness;
         #[expect(unsafe_code, reason = "the priority is set between fork and exec")]

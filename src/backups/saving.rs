@@ -32,7 +32,7 @@ use crate::database_versions::surveys::DatabaseSurveys;
 use crate::drafts::remove_unused_records;
 use crate::moments::{MomentSurvey, record_list};
 use crate::new_certificates::back_up_new_certificates;
-use crate::project_database::dumping::{DatabaseDumping, DumpInterruption, OnWaiter};
+use crate::project_database::dumping::{DatabaseDumping, DumpInterruption, DumpTarget, OnWaiter};
 use crate::pruning::{Pruning, advise_on_room};
 use crate::restic::{Restic, SavedSnapshot};
 use crate::restic_run::{ResticCaller, UnwatchedRestic};
@@ -515,7 +515,8 @@ fn save_staged(
     let origin = before.find_origin(&state, &id.slot);
     let copy = root.create_folder(&name, OWNER_ONLY)?;
     let path = work_root(node.layout()).join(&name);
-    let dumping = DatabaseDumping { node, slot: &id.slot, restic, catalog: before, on_waiter };
+    let dumping =
+        DatabaseDumping { node, slot: &id.slot, target: DumpTarget::Repository(restic, before), on_waiter };
     let staged = dumping.dump_beside(|witness| {
         BackupStaging { node, id, policy, restic, catalog: before, copy: &copy, path: &path, witness }.stage()
     });

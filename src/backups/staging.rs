@@ -11,24 +11,20 @@
 //! A copied file must be read. If it has the size and time of its version in the draft, its time is raised by a nanosecond.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, mpsc};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow};
 use quorate_copies::bookings::{RoomBooking, find_booked};
-use quorate_copies::protocol::StatePiece;
-use quorate_copies::room::{find_announced_size, measure_room};
+use quorate_copies::room::measure_room;
 use quorate_copies::stored_files::{DraftContents, TreeScan};
-use quorate_copies::tree_choice::{LiveTree, QuietFiles, QuietFilesChanged, TreeChoice};
+use quorate_copies::tree_choice::{LiveTree, QuietFiles, QuietFilesChanged};
 use quorate_copies::tuning::CALM_SECONDS;
-use quorate_copies::writer::write_passes;
 use quorate_host::beneath::{OpenFolder, file_type};
 use quorate_host::confinement::ReadBarrier;
 use quorate_host::file_modes::OWNER_ONLY;
-use quorate_host::file_owners::FileOwners;
 use quorate_host::lock::lock;
-use quorate_host::system::Account;
 use quorate_model::ids::InstanceId;
 use quorate_model::moment::DataMoment;
 use quorate_model::room::DiskAmount;
@@ -39,10 +35,10 @@ use crate::BackupNode;
 use crate::catalog::BackupCatalog;
 use crate::drafts::check_host;
 use crate::node::FreezeWitness;
-use crate::own_folders::{check_nested_mounts, open_own_folder};
+use crate::own_folders::check_nested_mounts;
 use crate::own_folders_missing::check_missing_folder;
 use crate::restic::{DraftParent, Restic};
-use crate::work_folder::{FOLDERS, STATE};
+use crate::tree_copying::{TreeCopying, choose_folder_tree, choose_state_tree};
 
 /// To copy this much is quicker than to make a draft.
 const SMALL_BYTES: u64 = 64 << 20;
@@ -128,32 +124,14 @@ impl BackupStaging<'_> {
 
     /// The state folder comes first.
     fn list_trees(&self) -> anyhow::Result<Vec<LiveTree<'_>>> {
-        let choose = |place: PathBuf, excluded: &[String]| TreeChoice {
-            place,
-            excluded: excluded.iter().map(PathBuf::from).collect(),
-            ..TreeChoice::default()
-        };
-        let choice = choose(STATE.into(), &self.policy.exclude);
-        let mut trees = vec![LiveTree { open: Box::new(move || self.node.open_state(self.id)), choice }];
+        let mut trees = vec![choose_state_tree(self.node, self.id, &self.policy.exclude)];
         let state = self.node.state();
         check_nested_mounts(&state, &self.id.slot)?;
         for folder in state.list_backed_up_folders(&self.id.slot) {
-            let Some((parent, name)) = open_own_folder(&folder)? else {
-                check_missing_folder(self.node, &self.id.slot, (self.restic, self.catalog), &folder)?;
-                continue;
-            };
-            let stat = parent.stat_entry(&name).with_context(|| format!("cannot open {}", folder.path))?;
-            let excluded = state.list_folder_excludes(&self.id.slot, &folder);
-            let mut choice = choose(Path::new(FOLDERS).join(&folder.name), &excluded);
-            let below = if file_type(&stat) == FileType::RegularFile {
-                choice.only = Some(name);
-                PathBuf::new()
-            } else {
-                PathBuf::from(name)
-            };
-            let open =
-                move || parent.open_below(&below).with_context(|| format!("cannot open {}", folder.path));
-            trees.push(LiveTree { open: Box::new(open), choice });
+            match choose_folder_tree(&state, &self.id.slot, &folder)? {
+                Some(tree) => trees.push(tree),
+                None => check_missing_folder(self.node, &self.id.slot, (self.restic, self.catalog), &folder)?,
+            }
         }
         Ok(trees)
     }
@@ -205,74 +183,15 @@ impl BackupStaging<'_> {
         Ok(scan)
     }
 
-    /// Without a `booking`, room is booked once the first pass names its size.
     fn copy_trees(
         &self,
         trees: &[LiveTree<'_>],
-        mut booking: Option<RoomBooking>,
+        booking: Option<RoomBooking>,
     ) -> anyhow::Result<StagedBackup> {
-        let Self { node, id, copy, .. } = *self;
-        let of_state = FileOwners::load(&node.find_account(&id.slot)?);
-        let of_folders = FileOwners::load(&Account::current()?);
-        let (pieces, received) = mpsc::sync_channel::<(usize, StatePiece)>(8);
-        let write = move || {
-            let mut received = received.into_iter().peekable();
-            while let Some(&(tree, _)) = received.peek() {
-                let own =
-                    std::iter::from_fn(|| received.next_if(|(of, _)| *of == tree).map(|(_, piece)| piece));
-                write_passes(copy, &tree.to_string(), if tree == 0 { &of_state } else { &of_folders }, own)?;
-            }
-            anyhow::Ok(())
-        };
-        let mut sizes = vec![0_u64; trees.len()];
-        let mut has_writer_ended = false;
-        let (sent, written) = std::thread::scope(|scope| {
-            let writer = scope.spawn(write);
-            let sent = node.send_state(id, trees, self.witness, &mut |tree, piece| {
-                ensure!(!node.is_stopping(), "the node is stopping");
-                if booking.is_none()
-                    && let Some(announced) = find_announced_size(&piece)
-                {
-                    // The announced size counts the holes of sparse files, and the live data show how many there may be.
-                    let booked = node.book_room(self.path, announced).or_else(|_| {
-                        node.book_room(
-                            self.path,
-                            announced.least(TreeScan::of_trees(trees)?.measure_copy(None)),
-                        )
-                    });
-                    booking = Some(booked?);
-                }
-                if let StatePiece::Total { bytes, .. } = &piece {
-                    sizes[tree] = *bytes;
-                }
-                has_writer_ended = pieces.send((tree, piece)).is_err();
-                ensure!(!has_writer_ended, "the copy cannot be written");
-                Ok(())
-            });
-            drop(pieces);
-            (sent, writer.join().unwrap_or_else(|_| Err(anyhow!("the writer has crashed"))))
-        });
-        // Each side fails if the other does, and the one that failed first knows the reason.
-        let moment = if has_writer_ended { None } else { Some(sent?) };
-        written.with_context(|| format!("cannot copy the state folder on {}", node.name()))?;
-        let moment = moment.context("the copy is incomplete")?;
-        self.move_into_place(trees)?;
-        Ok(StagedBackup { bytes: sizes.into_iter().fold(0, u64::saturating_add), moment, parent: None })
-    }
-
-    /// Each tree was written under its number.
-    fn move_into_place(&self, trees: &[LiveTree<'_>]) -> anyhow::Result<()> {
-        if trees.len() > 1 {
-            self.copy.create_folder(FOLDERS, OWNER_ONLY)?;
-        }
-        for (number, LiveTree { choice, .. }) in trees.iter().enumerate() {
-            let mut written = self.path.join(number.to_string());
-            written.extend(&choice.only);
-            std::fs::rename(written, self.path.join(&choice.place))
-                .with_context(|| format!("{} is missing from the copy", choice.place.display()))?;
-            self.copy.remove_all(number.to_string())?;
-        }
-        Ok(())
+        let Self { node, id, copy, path, witness, .. } = *self;
+        let copying = TreeCopying { node, id, copy, path, witness, is_background: false };
+        let (bytes, moment) = copying.copy_trees(trees, booking.as_ref(), &|| Ok(()))?;
+        Ok(StagedBackup { bytes, moment, parent: None })
     }
 
     /// Sees to it that restic reads every copied file, and no placeholder.

@@ -1,6 +1,7 @@
 //! Loads the dump of a backup beside the live database, and makes the right version live before a stack starts.
 //! `quorate_state` decides which version that is, and explains why the steps are safe.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -15,7 +16,7 @@ use quorate_state::{DatabaseNeed, State};
 use super::server::{PassingFault, StackServer};
 use crate::BackupNode;
 use crate::choosing::{ChosenBackup, choose_backups};
-use crate::project_database::loading::{LoadTarget, check_loadable, load_dump};
+use crate::project_database::loading::{DumpSource, LoadTarget, check_loadable, load_dump};
 use crate::project_database::stored_dumps::DatabaseDump;
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
@@ -29,7 +30,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The dump that a restore has to load.
 pub(crate) struct ChosenDump<'a> {
-    restic: &'a Restic<'a>,
+    source: DumpSource<'a>,
+    caller: ResticCaller<'a>,
     backup: BackupId,
     dump: &'a DatabaseDump,
 }
@@ -57,7 +59,17 @@ impl<'a> ChosenDump<'a> {
             );
             return Ok(None);
         };
-        Ok(Some(Self { restic, backup, dump }))
+        Ok(Some(Self { source: DumpSource::Repository(restic), caller: restic.caller, backup, dump }))
+    }
+
+    /// A dump that belongs to no backup. The cluster records its load under the id `backup`.
+    pub(crate) fn of_file(
+        path: &'a Path,
+        backup: BackupId,
+        dump: &'a DatabaseDump,
+        caller: ResticCaller<'a>,
+    ) -> Self {
+        Self { source: DumpSource::File(path), caller, backup, dump }
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -68,7 +80,7 @@ impl<'a> ChosenDump<'a> {
     pub(crate) fn check(&self, node: &dyn BackupNode, slot: &SlotId) -> anyhow::Result<()> {
         let server = StackServer::find(node, slot)?;
         let facts = server.order(DatabaseOrder::Inspect)?;
-        check_loadable(node, self.dump, facts.major)?;
+        check_loadable(node, self.source, self.dump, facts.major)?;
         // The room of an earlier attempt, and of the versions that are given up, is free again for the load.
         let state = node.state();
         let mut spare = state.list_erasable_databases(slot);
@@ -99,18 +111,35 @@ impl<'a> ChosenDump<'a> {
         self.outlast_faults(LOAD_PATIENCE, || self.load(node, slot, request).map(drop))
     }
 
+    /// Loads the dump for the first start of a clone, whose server may still be starting.
+    pub(crate) fn load_for_clone(
+        &self,
+        node: &dyn BackupNode,
+        slot: &SlotId,
+        generation: Token,
+    ) -> anyhow::Result<DatabaseVersion> {
+        self.outlast_faults(LOAD_PATIENCE, || {
+            // The login opens last, so no order meets a server that is only half set up.
+            StackServer::find(node, slot)?.find_access()?;
+            self.load(node, slot, generation)
+        })
+    }
+
     /// Repeats an attempt for as long as a failover of the server or of the leader may explain its failure.
-    fn outlast_faults(
+    fn outlast_faults<T>(
         &self,
         patience: Duration,
-        attempt: impl Fn() -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        let ResticCaller { is_wanted, report_delay } = self.restic.caller;
+        attempt: impl Fn() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let ResticCaller { is_wanted, report_delay } = self.caller;
         let mut first_failure = None;
         let mut reported = None;
         loop {
             let began = Instant::now();
-            let Err(error) = attempt() else { return Ok(()) };
+            let error = match attempt() {
+                Ok(done) => return Ok(done),
+                Err(error) => error,
+            };
             // An attempt that has lasted so long was at work, so its fault is a new one.
             first_failure.take_if(|_| began.elapsed() > LOAD_PATIENCE);
             let since = *first_failure.get_or_insert_with(Instant::now);
@@ -157,11 +186,11 @@ impl<'a> ChosenDump<'a> {
         let stored =
             find_stored(&facts, version).context("the server has not made a database for the backup")?;
         let target = LoadTarget { access: &access, database: &stored.database, major: facts.major };
-        (self.restic.caller.report_delay)(None);
+        (self.caller.report_delay)(None);
         // A host that loses its power closes no connection, and TCP would give up only after a quarter of an hour.
-        let is_wanted = || server.find_primary() == primary && (self.restic.caller.is_wanted)();
-        let restic = self.restic.for_caller(ResticCaller { is_wanted: &is_wanted, ..self.restic.caller });
-        if let Err(error) = load_dump(node, &restic, self.dump, &target) {
+        let is_wanted = || server.find_primary() == primary && (self.caller.is_wanted)();
+        let caller = ResticCaller { is_wanted: &is_wanted, ..self.caller };
+        if let Err(error) = load_dump(node, (self.source, caller), self.dump, &target) {
             let has_failed_over =
                 server.order(DatabaseOrder::Inspect).is_err() || server.find_primary() != primary;
             if has_failed_over {
@@ -214,6 +243,17 @@ pub(crate) fn exchange_database(
     let need = node.state().find_database_need(slot, *generation);
     let loaded =
         if need == DatabaseNeed::FromBackup && has_backup { load_for_start(node, order)? } else { None };
+    make_version_live(node, order, loaded)
+}
+
+/// The second half of [`exchange_database`]. `loaded` is the version with the dump that belongs to the folder.
+pub(crate) fn make_version_live(
+    node: &dyn BackupNode,
+    order: &PrepareData,
+    loaded: Option<DatabaseVersion>,
+) -> anyhow::Result<()> {
+    let PrepareData { slot, generation, .. } = order;
+    let need = node.state().find_database_need(slot, *generation);
     let Some(version) = node.state().choose_live_version(slot, *generation, loaded) else { return Ok(()) };
     let server = StackServer::find(node, slot)?;
     let facts = server.order(DatabaseOrder::Inspect).context("it starts once its database is exchanged")?;

@@ -167,6 +167,10 @@ impl ClientRun {
         Ok(Self { program, run, is_reaped: false })
     }
 
+    pub(super) fn pid(&self) -> Pid {
+        Pid::from_child(&self.run.child)
+    }
+
     pub(super) fn output(&mut self) -> &mut Vec<u8> {
         &mut self.run.output[0]
     }

@@ -7,6 +7,7 @@
 //! push out older ones that are whole.
 
 use std::cell::RefCell;
+use std::fs::File;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use quorate_model::project_database::orders::{DatabaseOrder, DatabaseRequest, St
 use quorate_model::units::WallMs;
 
 use super::client::PostgresClient;
+use super::dump_file::write_dump_file;
 pub(crate) use super::dump_session::{DumpInterruption, OnWaiter};
 use super::dump_session::{DumpRequest, DumpSession, DumpStream};
 use super::stored_dumps::{DUMP_FILE, DatabaseDump, StoredDump};
@@ -57,12 +59,19 @@ impl FreezeWitness for SnapshotWitness {
     }
 }
 
-/// The part of a stack's backup that concerns its database.
+/// Where a dump goes.
+#[derive(Clone, Copy)]
+pub(crate) enum DumpTarget<'a> {
+    Repository(&'a Restic<'a>, &'a BackupCatalog),
+    /// An empty file, and a check that may end the dump.
+    File(&'a File, &'a dyn Fn() -> anyhow::Result<()>),
+}
+
+/// The part of a stack's backup, or of the copy for a clone, that concerns its database.
 pub(crate) struct DatabaseDumping<'a> {
     pub(crate) node: &'a dyn BackupNode,
     pub(crate) slot: &'a SlotId,
-    pub(crate) restic: &'a Restic<'a>,
-    pub(crate) catalog: &'a BackupCatalog,
+    pub(crate) target: DumpTarget<'a>,
     pub(crate) on_waiter: OnWaiter,
 }
 
@@ -136,7 +145,10 @@ impl DatabaseDumping<'_> {
         // An exchange ends all sessions, so this version is the one that the session has for as long as it lasts.
         let (_, live) = inspect()?;
         self.check_version(project, &live)?;
-        let name = format!("{}-{now}", self.catalog.next_number());
+        let name = match self.target {
+            DumpTarget::Repository(_, catalog) => format!("{}-{now}", catalog.next_number()),
+            DumpTarget::File(..) => now.to_string(),
+        };
         let database = BackupDatabase { bytes: live.bytes, major };
         Ok((session, DatabaseDump { name, snapshot: None, database, bytes: 0, written_by }))
     }
@@ -158,9 +170,16 @@ impl DatabaseDumping<'_> {
         at: WallMs,
         is_dumping: &dyn Fn() -> bool,
     ) -> anyhow::Result<u64> {
-        let is_wanted = || is_dumping() && (self.restic.caller.is_wanted)();
-        let restic = self.restic.for_dump(ResticCaller { is_wanted: &is_wanted, ..self.restic.caller });
-        let tags = StoredDump::build_tags(&dump.name, self.catalog.own_cluster());
+        let (restic, catalog) = match self.target {
+            DumpTarget::Repository(restic, catalog) => (restic, catalog),
+            DumpTarget::File(file, check) => {
+                let check = || if is_dumping() { check() } else { Err(BackupEnded.into()) };
+                return write_dump_file(&stream.reader, file, &check);
+            }
+        };
+        let is_wanted = || is_dumping() && (restic.caller.is_wanted)();
+        let restic = restic.for_dump(ResticCaller { is_wanted: &is_wanted, ..restic.caller });
+        let tags = StoredDump::build_tags(&dump.name, catalog.own_cluster());
         // With the earlier date, plain `restic restore latest` takes the files.
         let time = format_snapshot_time(WallMs(at.0.saturating_sub(1_000)));
         let mut arguments =

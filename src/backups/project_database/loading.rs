@@ -1,4 +1,4 @@
-//! Streams the dump of a backup from restic into an empty database, as the project's login.
+//! Streams the dump of a backup from restic, or that for a clone from a file, into an empty database, as the project's login.
 //!
 //! Whatever the dump creates belongs to the project, whoever owned it before. What only a superuser could create is left
 //! out, as are grants, which may name roles that the server does not have.
@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use super::client::{ClientLogin, ClientRun, PostgresClient, SqlSession};
 use super::stored_dumps::{DUMP_FILE, DatabaseDump};
 use crate::BackupNode;
+use crate::background::lower_priority;
 use crate::restic::{Restic, transfer_time};
 use crate::restic_run::{ResticCaller, run_into};
 
@@ -52,6 +54,13 @@ const RETURN_SEARCH_PATH: &str = "DO $$ DECLARE routine regprocedure; BEGIN \
     FOR routine IN SELECT oid FROM pg_proc, unnest(proconfig) setting WHERE setting LIKE 'search_path=%quorate_load' \
     LOOP EXECUTE format('ALTER FUNCTION %s RESET search_path', routine); END LOOP; END $$";
 
+/// Where a dump is read from.
+#[derive(Clone, Copy)]
+pub(crate) enum DumpSource<'a> {
+    Repository(&'a Restic<'a>),
+    File(&'a Path),
+}
+
 /// The database that gets a dump.
 pub(crate) struct LoadTarget<'a> {
     pub(crate) access: &'a DatabaseAccess,
@@ -71,22 +80,33 @@ fn require_snapshot(dump: &DatabaseDump) -> anyhow::Result<&str> {
 }
 
 /// Fails if this node cannot load the dump into a server of this major version.
-pub(crate) fn check_loadable(node: &dyn BackupNode, dump: &DatabaseDump, major: u32) -> anyhow::Result<()> {
-    require_snapshot(dump)?;
+pub(crate) fn check_loadable(
+    node: &dyn BackupNode,
+    source: DumpSource<'_>,
+    dump: &DatabaseDump,
+    major: u32,
+) -> anyhow::Result<()> {
+    if let DumpSource::Repository(_) = source {
+        require_snapshot(dump)?;
+    }
     find_client(node, dump, major).map(drop)
 }
 
-/// Stops at the first error, or once restic's caller no longer wants it. The database then has a part of the dump.
+/// Stops at the first error, or once the caller no longer wants it. The database then has a part of the dump.
 pub(crate) fn load_dump(
     node: &dyn BackupNode,
-    restic: &Restic<'_>,
+    (source, caller): (DumpSource<'_>, ResticCaller<'_>),
     dump: &DatabaseDump,
     target: &LoadTarget<'_>,
 ) -> anyhow::Result<()> {
     let client = find_client(node, dump, target.major)?;
+    let feed = |command| match source {
+        DumpSource::Repository(restic) => feed_dump(&restic.for_caller(caller), dump, command),
+        DumpSource::File(path) => feed_file(path, caller, command),
+    };
     let mut list = client.build_command("pg_restore");
     list.arg("--list");
-    let entries = feed_dump(restic, dump, list).context("the dump of the database cannot be read")?;
+    let entries = feed(list).context("the dump of the database cannot be read")?;
 
     let login = ClientLogin { access: target.access, database: target.database };
     let selected = select_entries(&entries);
@@ -94,12 +114,12 @@ pub(crate) fn load_dump(
         let mut load = client.build_login_command("pg_restore", login, APPLICATION);
         load.arg("--exit-on-error").args(OMISSIONS).args(sections);
         pass_list(&mut load, &selected)?;
-        feed_dump(restic, dump, load)
+        feed(load)
     };
     let run_sql = |sql: &str| {
         let sql = format!("SET client_min_messages = error; {sql}; SELECT pg_catalog.to_json(true)");
         SqlSession::open(&client, login, APPLICATION)?
-            .ask::<bool>(&sql, Duration::MAX, &|| require_wanted(restic))
+            .ask::<bool>(&sql, Duration::MAX, &|| require_wanted(caller))
     };
     let has_functions = String::from_utf8_lossy(&entries).contains(" FUNCTION ");
     if has_functions {
@@ -115,8 +135,8 @@ pub(crate) fn load_dump(
         .map(drop)
 }
 
-fn require_wanted(restic: &Restic<'_>) -> anyhow::Result<()> {
-    ensure!((restic.caller.is_wanted)(), "it is no longer wanted");
+fn require_wanted(caller: ResticCaller<'_>) -> anyhow::Result<()> {
+    ensure!((caller.is_wanted)(), "it is no longer wanted");
     Ok(())
 }
 
@@ -170,10 +190,21 @@ fn feed_dump(restic: &Restic<'_>, dump: &DatabaseDump, mut command: Command) -> 
         Ok(_) | Err(_) => {}
     }
     // The indexes are built after the last byte.
-    while is_reading(STEP) {
-        require_wanted(restic)?;
+    await_output(run.into_inner(), restic.caller)
+}
+
+/// The same for a dump in a file. The program gets it as its input, because its account cannot open it.
+fn feed_file(path: &Path, caller: ResticCaller<'_>, mut command: Command) -> anyhow::Result<Vec<u8>> {
+    command.stdin(File::open(path).context("the dump is gone")?);
+    let run = ClientRun::start("pg_restore", command, None)?;
+    lower_priority(Some(run.pid()));
+    await_output(run, caller)
+}
+
+fn await_output(mut run: ClientRun, caller: ResticCaller<'_>) -> anyhow::Result<Vec<u8>> {
+    while run.is_running_after(STEP) && run.output().len() <= MAX_LIST_BYTES {
+        require_wanted(caller)?;
     }
-    let mut run = run.into_inner();
     ensure!(run.output().len() <= MAX_LIST_BYTES, "the dump has too many entries");
     run.finish()?;
     Ok(std::mem::take(run.output()))

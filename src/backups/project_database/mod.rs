@@ -2,9 +2,10 @@
 //!
 //! The dump is a restic snapshot of its own (`stored_dumps`), and shows the moment at which the stack's files were frozen
 //! (`dumping`). It streams between PostgreSQL's programs (`client`) and restic in both directions, so it is never on the
-//! node's disk.
+//! node's disk. Only the dump for a clone is a file (`dump_file`).
 
 mod client;
+mod dump_file;
 mod dump_session;
 pub(crate) mod dumping;
 pub(crate) mod loading;

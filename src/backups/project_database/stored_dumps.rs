@@ -5,12 +5,13 @@
 //! by a name in their tags, because `restic copy` and `restic tag` change the ids of snapshots.
 
 use quorate_model::project_database::backup::BackupDatabase;
+use serde::{Deserialize, Serialize};
 
 /// The one file in the snapshot of a dump, in the custom format of `pg_dump`.
 pub(super) const DUMP_FILE: &str = "database.dump";
 
 /// The dump that belongs to a backup.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DatabaseDump {
     pub(crate) name: String,
     /// restic's whole id; `None` if the repository has lost the dump.

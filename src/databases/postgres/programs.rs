@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
+use quorate_model::project_clone::POSTGRES_VERSION_VARIABLE;
 use serde::{Deserialize, Serialize};
 
 use super::files::Postgres;
@@ -54,10 +55,12 @@ fn parse_version(line: &str) -> Option<u32> {
 }
 
 impl Programs {
-    /// Finds the version that made these data, or without data the preferred one.
+    /// Finds the version that made these data, or without data the one that the environment names, or the preferred one.
     pub fn find(data: &Marks) -> anyhow::Result<Self> {
         let needed = data.read_text("PG_VERSION")?.map(|text| text.trim().parse::<u32>().unwrap_or(0));
-        Self::find_version(needed)
+        // The server of a clone has to be of the same version as that of its original.
+        let named = || std::env::var(POSTGRES_VERSION_VARIABLE).ok()?.parse().ok();
+        Self::find_version(needed.or_else(named))
     }
 
     pub fn find_version(needed: Option<u32>) -> anyhow::Result<Self> {

@@ -18,6 +18,7 @@ use quorate_model::room::{DiskAmount, RoomShortage};
 use quorate_model::spec::{ServiceSpec, Volume, Workload};
 use quorate_state::{Act, MigrationPhase, OperationKind, OperationResult, State};
 
+use super::clone_room::end_clone_for_room;
 use super::deleted_data::{
     erase_oldest_folder, is_same_disk, list_erasable, put_superseded_aside, scan_folders,
 };
@@ -178,7 +179,11 @@ pub(super) fn make_room(
         // A folder that was put aside a moment ago has no size yet.
         survey_folders(context);
         scan_folders(context, || {});
-        check(work.deleted.inventory.erasable()).map_err(explain)?;
+        let erasable = work.deleted.inventory.erasable();
+        if let Err(shortage) = check(erasable) {
+            end_clone_for_room(context, folder, |of_clones| check(erasable.plus(of_clones)).is_ok());
+            return Err(explain(shortage));
+        }
         let booked = book();
         if booked.is_ok() || !(erase_oldest_folder(context) || put_superseded_aside(context)) {
             return booked.map_err(explain);

@@ -14,11 +14,11 @@ use quorate_host::cluster_time::cluster_now;
 use quorate_host::instance_folder::InstanceOwner;
 use quorate_host::layout::DataLayout;
 use quorate_host::system::{Account, boot_now};
-use quorate_model::ids::{AssetName, InstanceId, NodeId, SlotId};
+use quorate_model::ids::{AssetName, GroupName, InstanceId, NodeId, SlotId};
 use quorate_model::moment::DataMoment;
 use quorate_model::room::DiskAmount;
 use quorate_state::State;
-use quorate_state::command::{Actor, Command, DataChange, Proposal};
+use quorate_state::command::{Actor, CloneAction, Command, DataChange, Proposal};
 use tokio::time::{sleep, timeout};
 
 use crate::context::NodeContext;
@@ -113,7 +113,17 @@ impl BackupNode for NodeContext {
     }
 
     fn record_change(&self, slot: &SlotId, change: DataChange) -> bool {
-        let command = Command::ChangeData(slot.clone(), change);
+        self.record_command(Command::ChangeData(slot.clone(), change))
+    }
+
+    fn steer_clone(&self, clone: &GroupName, action: CloneAction) -> bool {
+        self.record_command(Command::SteerClone(clone.clone(), action))
+    }
+}
+
+impl NodeContext {
+    /// Blocks until this node's State has the command. Returns false if that did not happen.
+    fn record_command(&self, command: Command) -> bool {
         let proposal = Proposal::new(Actor::Node(self.node_id().clone()), cluster_now(), command);
         let recorded = async {
             let answer = proposals::submit(self, &proposal, CLUSTER_TIMEOUT).await.ok()?;

@@ -1,6 +1,7 @@
 //! The data of services on this node: state folders and the volumes of stacks, with their standby copies, moves and
 //! backups. `quorate_copies` reads and writes the copies, and `quorate_backups` runs restic.
 
+mod clone_room;
 mod copy_ages;
 mod copy_bases;
 mod copy_checks;

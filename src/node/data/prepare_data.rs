@@ -53,8 +53,9 @@ pub(crate) async fn prepare_data(
     finish_interrupted_swap(context, &order).await;
     // A download takes long, so it is done before the lock on all folders is taken.
     let (own_context, own_order) = (context.clone(), order.clone());
-    let fetched =
-        tokio::task::spawn_blocking(move || quorate_backups::fetch_backup(&*own_context, &own_order)).await;
+    let is_for_clone = quorate_backups::lacks_clone_data(&context.applied_state(), &order.slot);
+    let fetch = if is_for_clone { quorate_backups::fetch_clone_data } else { quorate_backups::fetch_backup };
+    let fetched = tokio::task::spawn_blocking(move || fetch(&*own_context, &own_order)).await;
     let fetched = fetched.unwrap_or_else(|panic| Err(panic.into()));
     let interval = if fetched.is_ok() { REPEAT_INTERVAL } else { DOWNLOAD_INTERVAL };
     let folder_guard = context.local_work.deleted.folder_turns.write().await;
