@@ -14,7 +14,7 @@ use crate::topics::calm::InstanceTotals;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ServiceIndex {
     services: OrdMap<ServiceName, Arc<ServiceView>>,
-    /// The services that are in trouble, are switching their primary, or have been rolled back.
+    /// The services that are in trouble, are switching their primary, or have been rolled back. Those of clones are left out.
     notable: BTreeSet<ServiceName>,
     pub totals: InstanceTotals,
 }
@@ -24,7 +24,7 @@ impl ServiceIndex {
         let before = std::mem::replace(&mut self.services, view.services.clone());
         for (name, service) in changed_rows(Some(&before), &view.services) {
             self.totals.replace(before.get(name).map(Arc::as_ref), service);
-            let is_notable = service.is_some_and(|service| {
+            let is_notable = service.filter(|service| !service.spec.is_of_clone()).is_some_and(|service| {
                 service.verdict.level >= Severity::Warning || is_switching(service) || is_rolled_back(service)
             });
             if is_notable {

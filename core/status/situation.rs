@@ -290,7 +290,7 @@ fn list_topics(
     topics.extend(shutdowns);
     let of_release =
         |release: &ProjectReleaseView| StatusTopic::Work(WorkTopic::FailedRelease(release.project.clone()));
-    for release in view.cluster.releases.iter().filter(|release| release.is_held()) {
+    for release in view.list_production_releases().filter(|release| release.is_held()) {
         let culprit = release.failure.as_ref().and_then(|failure| view.services.get(&failure.service));
         let level = culprit.map_or(Severity::Warning, |it| it.verdict.level.max(Severity::Warning));
         topics.push((level, of_release(release)));

@@ -20,14 +20,13 @@ use quorate_state::{
 
 use crate::context::{ViewContext, ViewInput};
 use crate::data::advice as data_advice;
-use crate::data::list::tracker::{DataListTracker, build_cluster_repository};
+use crate::data::list::tracker::DataListTracker;
 use crate::data::rows::DataRowTracker;
 use crate::history::change_log::list_changes;
 use crate::history::local_events;
 use crate::history::shown_events;
 use crate::model::cluster::{
-    ChangeView, ClusterSummary, ClusterView, Headline, InstanceView, NodeView, OperationView, QuorumStatus,
-    RecoveryView, ServiceView,
+    ChangeView, ClusterView, Headline, InstanceView, NodeView, OperationView, QuorumStatus, ServiceView,
 };
 use crate::network::links;
 use crate::network::probe_findings::{ProbeFindings, gather_findings};
@@ -483,19 +482,6 @@ fn share_decisions(ctx: &ViewContext<'_>) -> Vec<Arc<Decision>> {
     ctx.decisions.iter().copied().map(share).collect()
 }
 
-fn list_awaited_members(state: &State) -> BTreeMap<ServiceName, Vec<NodeId>> {
-    let find_lost_node = |slot: SlotId| {
-        let claim = state.slots.get(&slot).and_then(|record| record.claims.first());
-        let node = claim.map(|claim| &claim.node).or_else(|| state.find_data_node(&slot))?;
-        state.nodes.get(node)?.is_lost().then(|| node.clone())
-    };
-    let recovered = state.primaries.iter().filter(|(_, record)| record.is_recovered);
-    let services = recovered.filter_map(|(name, _)| state.services.get(name));
-    services
-        .map(|it| (it.spec.name.clone(), state.replica_slots(it).filter_map(find_lost_node).collect()))
-        .collect()
-}
-
 /// Combines the cached rows with the parts that are rebuilt for every view.
 fn complete_view(ctx: &ViewContext<'_>, quorum_status: QuorumStatus, rows: &ViewRows) -> ClusterView {
     let input = ctx.input;
@@ -505,53 +491,7 @@ fn complete_view(ctx: &ViewContext<'_>, quorum_status: QuorumStatus, rows: &View
         me: ctx.me().clone(),
         revision: state.revision,
         at: input.at,
-        cluster: ClusterSummary {
-            id: state.cluster.id.clone(),
-            name: state.cluster.name.clone(),
-            epoch: state.cluster.epoch,
-            recovery: state.cluster.recovery.as_ref().map(|recovery| RecoveryView {
-                what: recovery.describe_cause(),
-                epoch: recovery.epoch,
-                last_revision: recovery.kept,
-                at: recovery.at,
-                by: recovery.by.clone(),
-                reason: recovery.reason.clone(),
-                open: recovery.open,
-                unheard: state.unsettled_nodes().map(|(node, _)| node.clone()).collect(),
-                left_behind: state
-                    .unsettled_nodes()
-                    .filter(|(node, _)| state.awaits_rejoin(node))
-                    .map(|(node, _)| node.clone())
-                    .collect(),
-                awaited_members: list_awaited_members(state),
-                awaiting_rejoin: state
-                    .nodes
-                    .keys()
-                    .filter(|node| state.awaits_rejoin(node))
-                    .cloned()
-                    .collect(),
-            }),
-            kind: input.kind,
-            level: state.level,
-            max_loss: Some(state.max_loss),
-            has_patience: !state.patience.is_empty(),
-            releases: crate::releases::projects::list_releases(state),
-            databases: crate::data::project_databases::list_owned_databases(state),
-            incident: state
-                .incident
-                .clone()
-                .filter(|_| state.nodes.values().any(|node| node.facts.has_receivers)),
-            silences: state
-                .silences
-                .iter()
-                .filter(|(_, it)| it.until > input.at)
-                .map(|(key, it)| (key.clone(), it.clone()))
-                .collect(),
-            groups: state.groups.iter().map(|(name, rules)| (name.clone(), rules.clone())).collect(),
-            max_running: state.run_limits.iter().map(|(name, most)| (name.clone(), *most)).collect(),
-            backup_repository: build_cluster_repository(state),
-            backups: state.backups.iter().map(|(node, status)| (node.clone(), status.clone())).collect(),
-        },
+        cluster: crate::cluster_summary::build_summary(input),
         verdict: Headline { level: Severity::Warning, word, sentence: String::new() },
         cluster_problems: Vec::new(),
         problem_log: ctx.episodes.clone(),
@@ -584,6 +524,7 @@ fn add_problems(ctx: &ViewContext<'_>, view: &mut ClusterView, rows: &ViewRows) 
     if view.standing.quorum {
         view.cluster_problems.extend(rows.data_list.list_problems());
     }
+    crate::clones::move_clone_problems(view);
     let services = rows.totals.troubled.iter().filter_map(|name| rows.services.get(name));
     let jobs = rows.job_tracker.troubled.iter().filter_map(|name| rows.jobs.get(name));
     let mut problems = list_problems(view, &mut services.map(AsRef::as_ref), &mut jobs.map(AsRef::as_ref));

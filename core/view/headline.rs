@@ -139,6 +139,8 @@ pub(super) fn build_headline(
     parts.push(services_part(view, &of(Section::Services), totals));
     parts.extend(maintenance_part(totals));
     parts.extend(jobs_part(view, &of(Section::Jobs)));
+    let clones = Some(view.cluster.clones.len()).filter(|count| *count > 0);
+    parts.extend(clones.map(|count| HeadlinePart::new(Severity::Ok, format_count(count, "clone", "clones"))));
     parts.extend(word_problems(&of(Section::Backups)));
     parts.extend(word_problems(&of(Section::Operations)));
     let moving = |sentence| HeadlinePart { level: Severity::Notice, word: VerdictWord::Moving, sentence };
@@ -154,7 +156,7 @@ pub(super) fn build_headline(
     if problems.iter().all(|problem| problem.kind != ProblemKind::FailedDeploy) {
         parts.extend(failed_deploy_part(view, totals));
         let taken_back =
-            view.cluster.releases.iter().filter_map(|it| Some((it.failure.as_ref()?.taken_back_at?, it)));
+            view.list_production_releases().filter_map(|it| Some((it.failure.as_ref()?.taken_back_at?, it)));
         let newest = taken_back.max_by_key(|(at, _)| *at);
         parts.extend(newest.map(|(_, release)| HeadlinePart::new(Severity::Notice, release.describe())));
     }

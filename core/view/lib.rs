@@ -2,6 +2,8 @@
 //! crate decides nothing; what is waiting and what happens next come from the planner's report.
 
 mod builder;
+mod clones;
+mod cluster_summary;
 mod context;
 mod countdowns;
 mod data;
@@ -44,6 +46,7 @@ pub use history::past::{HistoryStep, PastView, ViewDifference, compare_views, ha
 pub use history::samples::{ClusterHistory, SAMPLE_INTERVAL};
 pub use history::traces::{TraceSpan, effect_span, operation_spans, request_span};
 use imbl::OrdMap;
+pub use model::clones::{ClonePhase, CloneSource, CloneView, ProofView};
 pub use model::cluster::{
     BlockedView, ChangeView, ClusterKind, ClusterSummary, ClusterView, Countdown, EventView, EvidenceView,
     ExitView, Explanation, FinishedView, Headline, InstanceState, InstanceView, NextStepView, NodeResources,
@@ -96,6 +99,7 @@ pub use quorate_state::{MigrationPhase, RolloutStage, TIMELINE_STEP};
 pub use releases::follow::{FollowedRun, ServiceFollower, ServiceProgress};
 pub use releases::follow_stage::FollowedStage;
 pub use releases::history::{RecalledMembers, recall_members};
+pub use releases::rehearsals::{ShownRehearsal, list_rehearsals};
 pub use releases::rollouts::{RollbackView, RolloutView, VersionView, has_canaries};
 pub use releases::sources::{SOURCE_PREFIX, list_orphaned_sources};
 pub use services::assets::AssetView;

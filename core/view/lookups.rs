@@ -76,7 +76,7 @@ impl ClusterView {
         }
         let specs = self.services.values().map(|it| &it.spec).chain(self.jobs.values().map(|it| &it.spec));
         specs
-            .filter(|spec| spec.state.dir.is_some() && spec.own_max_loss().is_none())
+            .filter(|spec| spec.state.dir.is_some() && spec.own_max_loss().is_none() && !spec.is_of_clone())
             .map(|spec| &spec.name)
             .collect()
     }

@@ -27,7 +27,20 @@ pub(super) fn select_decisions<'a>(ctx: &ViewContext<'a>, quorum_status: &Quorum
     };
     // A decision may have been worked out just before the quorum was lost.
     let is_current = |decision: &&Decision| quorum_status.quorum || decision.is_inferred;
-    ctx.input.decisions.iter().filter(is_current).filter(is_founded).collect()
+    let all = ctx.input.decisions.iter().filter(|decision| !is_about_clone(ctx, &decision.question));
+    all.filter(is_current).filter(is_founded).collect()
+}
+
+/// A clone that fails is made anew or deleted, so nobody is asked to decide anything about it.
+fn is_about_clone(ctx: &ViewContext<'_>, question: &Question) -> bool {
+    let is_of_clone = |service| ctx.state.find_clone_of(service).is_some();
+    match question {
+        Question::FailedRollout { service } | Question::Election { service } => is_of_clone(service),
+        Question::MissingData { slot, .. } | Question::DisplacedData { slot, .. } => {
+            slot.parse().is_ok_and(|slot: SlotId| ctx.state.find_clone_of(&slot.service).is_some())
+        }
+        Question::LostNode { .. } | Question::StuckDrain { .. } => false,
+    }
 }
 
 /// Returns what follows if nothing is done about a lost node.

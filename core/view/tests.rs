@@ -2,6 +2,7 @@
 
 mod alone;
 mod changes;
+mod clones;
 mod copy_progress;
 mod data;
 mod data_list;

@@ -49,7 +49,7 @@ impl GrantedByNode {
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct ServiceTotals {
-    /// The number of services that no operator has deployed.
+    /// The number of services that no operator has deployed, or that belong to a clone.
     pub helpers: usize,
     pub wanted: u32,
     /// The number of healthy instances, capped for each service at the wanted number.
@@ -66,7 +66,7 @@ impl ServiceTotals {
     pub fn replace_service(&mut self, old: Option<&ServiceView>, new: Option<&ServiceView>) {
         if let Some(old) = old {
             let counts = old.count_for_totals();
-            self.helpers -= usize::from(old.is_helper());
+            self.helpers -= usize::from(old.is_uncounted());
             self.wanted -= counts.wanted;
             self.healthy -= counts.healthy;
             self.troubled.remove(&old.name);
@@ -76,9 +76,12 @@ impl ServiceTotals {
         }
         if let Some(new) = new {
             let counts = new.count_for_totals();
-            self.helpers += usize::from(new.is_helper());
+            self.helpers += usize::from(new.is_uncounted());
             self.wanted += counts.wanted;
             self.healthy += counts.healthy;
+            if new.spec.is_of_clone() {
+                return;
+            }
             self.rolled_back.extend(describe_failed_deploy(new).map(|_| new.name.clone()));
             self.doubtful.extend(may_have_outage(new).then(|| new.name.clone()));
             self.in_maintenance.extend(new.spec.route.maintenance.then(|| new.name.clone()));

@@ -6,6 +6,7 @@ use quorate_model::ids::{NodeId, OperationId, ServiceName};
 use quorate_model::named::Names;
 use quorate_state::{Act, advise};
 
+use crate::clones::{add_clone, add_project_clones, explain_empty_clone};
 use crate::data::list::items::explain_missing_backups;
 use crate::data::steps::{MismatchSubject, explain_mismatches};
 use crate::model::cluster::{
@@ -61,6 +62,7 @@ pub fn explain_subjects(view: &ClusterView, subject: &str) -> Vec<Arc<Explanatio
         without_volumes
             .and_then(|project| crate::services::stacks::explain_project(view, &project))
             .map(Arc::new),
+        explain_empty_clone(view, subject).map(Arc::new),
     ];
     found.into_iter().flatten().collect()
 }
@@ -73,6 +75,7 @@ fn explain_kind(view: &ClusterView, kind: &str, name: &str) -> Option<Arc<Explan
         "job" => view.jobs.get(&name.parse::<ServiceName>().ok()?).map(|job| {
             let mut why = Explanation::clone(&job.why);
             why.because.extend(explain_missing_backups(view, &job.spec));
+            view.find_clone_of(name).into_iter().for_each(|clone| add_clone(view, clone, &mut why));
             Arc::new(why)
         }),
         "operation" => explain_operation(view, name),
@@ -123,6 +126,11 @@ fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explan
     }
     let subject = MismatchSubject { project: service.group.as_ref(), service: Some(service), level };
     explain_mismatches(view, &subject, Arc::make_mut(&mut shared));
+    if let Some(project) =
+        service.group.as_ref().filter(|_| service.spec.stack.is_some() || service.spec.is_of_clone())
+    {
+        add_project_clones(view, project, Arc::make_mut(&mut shared));
+    }
     Some(shared)
 }
 
@@ -209,6 +217,9 @@ fn find_instance_explanation(view: &ClusterView, name: &str) -> Option<Arc<Expla
         let changes = problems.filter(|problem| problem.kind == ProblemKind::SuspectChange);
         because.splice(..0, changes.map(Problem::describe));
         because.extend(list_last_exits(view, |slot| slot.to_string() == instance.slot));
+        if let Some(clone) = view.find_clone_of(&instance.slot) {
+            add_clone(view, clone, Arc::make_mut(&mut shared));
+        }
         shared
     };
     whole.or_else(of_slot).map(explain).or_else(of_data)

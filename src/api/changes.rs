@@ -1,18 +1,21 @@
 //! Turns a [`Change`] into a command, and proposes it. A write and its dry run both pass through [`parse_change`], so
 //! they cannot differ.
 
-use quorate_model::ids::{NodeId, OperationId};
+use quorate_model::ids::{NodeId, OperationId, ServiceName};
 use quorate_model::named::Names;
 use quorate_model::units::Millis;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
 use quorate_proto::{DrainNodeRequest, PlanChangesRequest, RollBackServiceRequest, WriteResponse};
-use quorate_state::command::{Command, DEFAULT_IN_FLIGHT, HoldChange, PrimaryChange, RebalanceStep};
+use quorate_state::command::{
+    CloneAction, CloneResult, Command, DEFAULT_IN_FLIGHT, HoldChange, PrimaryChange, RebalanceStep,
+};
 use quorate_state::primaries::SwitchRequest;
 use quorate_state::{State, limits};
 use quorate_view::find_finished_drain;
 use tonic::Response;
 
+use crate::clones::find_named_clone;
 use crate::database_checks::list_database_notes;
 use crate::lookup::find_slot;
 use crate::ports::NodeApi;
@@ -170,6 +173,13 @@ pub(super) fn parse_change(state: &State, change: &Change) -> Result<Command, Ap
         }
         Change::Stop(it) => Command::StopService { service: it.service.parse()? },
         Change::Start(it) => Command::Deploy { spec: deploy::spec_to_start(state, &it.service.parse()?)? },
+        Change::Delete(it) | Change::Purge(it) if let Some(clone) = find_named_clone(state, &it.service) => {
+            Command::SteerClone(clone, CloneAction::Delete)
+        }
+        Change::Prove(it) => {
+            let project = ServiceName::find_stack_in(&it.service).unwrap_or(&it.service);
+            Command::RecordCloneResult(project.parse()?, CloneResult::RequestProof)
+        }
         Change::Delete(it) => Command::DeleteService { service: it.service.parse()? },
         Change::Purge(it) => Command::PurgeService { service: it.service.parse()? },
         Change::RollBack(it) => rollouts::rollback_command(state, it)?,

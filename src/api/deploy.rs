@@ -265,7 +265,10 @@ async fn deploy_services(
         let state = node_api.read_linearizable(read::READ_TIMEOUT).await?;
         let specs = read(&state)?;
         let (specs, image_notes) = match terms {
-            Some(terms) => node_api.assets().pin_images(&state, specs, terms.pull).await,
+            Some(terms) => {
+                let (specs, notes) = node_api.assets().pin_images(&state, specs, terms.pull).await;
+                (terms.take_rehearsed_images(&state, specs), notes)
+            }
             None => (specs, Vec::new()),
         };
         if let Some(terms) = terms {

@@ -30,6 +30,24 @@ fn build_put(name: &AssetName, body: ConfigBody) -> Command {
     )
 }
 
+/// The command that a plan has in place of [`store_new_secret`].
+pub(super) fn build_stand_in(name: &AssetName) -> Command {
+    let env_syntax = EnvSyntax::choose(STAND_IN, false);
+    build_put(name, ConfigBody { bytes: STAND_IN.to_vec(), sealed_by: None, env_syntax })
+}
+
+pub(super) async fn store_new_secret(
+    node_api: &dyn NodeApi,
+    name: &AssetName,
+    text: String,
+) -> Result<(), ApiError> {
+    let env_syntax = EnvSyntax::choose(text.as_bytes(), false);
+    let (key, bytes) =
+        node_api.assets().seal_config(name.clone(), text.into()).await.map_err(rejected_error)?;
+    let command = build_put(name, ConfigBody { bytes, sealed_by: Some(key), env_syntax });
+    write::submit_command(node_api, None, command).await.map(drop)
+}
+
 impl MissingPasswords {
     /// A name that the file has chosen may be mistyped, and data from elsewhere have clients that know their password. Both
     /// need the user's secret. A file with mistakes needs nothing, since the deploy refuses it.
@@ -56,12 +74,7 @@ impl MissingPasswords {
 
     /// The commands that precede the deploy in a plan.
     pub(super) fn list_stand_ins(&self) -> Vec<Command> {
-        let body = || ConfigBody {
-            bytes: STAND_IN.to_vec(),
-            sealed_by: None,
-            env_syntax: EnvSyntax::choose(STAND_IN, false),
-        };
-        self.0.iter().map(|name| build_put(name, body())).collect()
+        self.0.iter().map(build_stand_in).collect()
     }
 
     /// The State from which the deploy will be planned.
@@ -88,15 +101,7 @@ impl MissingPasswords {
         let mut notes = Vec::new();
         for name in &self.0 {
             let password = Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_CHARS);
-            let env_syntax = EnvSyntax::choose(password.as_bytes(), false);
-            let (key, bytes) =
-                node_api.assets().seal_config(name.clone(), password.into()).await.map_err(rejected_error)?;
-            write::submit_command(
-                node_api,
-                None,
-                build_put(name, ConfigBody { bytes, sealed_by: Some(key), env_syntax }),
-            )
-            .await?;
+            store_new_secret(node_api, name, password).await?;
             notes.push(format!(
                 "generated a password for the user postgres, and stored it as the secret {name}"
             ));

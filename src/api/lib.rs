@@ -15,6 +15,7 @@ mod artifacts;
 mod catalogue;
 mod changes;
 mod client_levels;
+mod clones;
 mod cluster;
 mod configs;
 mod data;

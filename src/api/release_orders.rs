@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_model::ids::{AssetName, GroupName, ServiceName};
 use quorate_model::level::FeatureLevel;
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{ServiceSpec, Workload};
 use quorate_proto::DeployServiceRequest;
 use quorate_proto::error::ApiError;
 use quorate_state::command::{ExistingData, ReleaseOrder};
@@ -25,7 +25,8 @@ pub(super) struct DeployTerms {
     pub pull: bool,
     pub data: Option<ExistingData>,
     pub(super) project: Option<GroupName>,
-    commit: Option<String>,
+    pub(super) commit: Option<String>,
+    rehearsed_in: Option<GroupName>,
     pruned: BTreeSet<ServiceName>,
     replaces: Option<u64>,
     config_versions: BTreeMap<AssetName, u64>,
@@ -38,6 +39,10 @@ fn parse_config_version(text: &str) -> Result<(AssetName, u64), ApiError> {
     })
 }
 
+fn find_image(spec: &ServiceSpec) -> Option<&str> {
+    if let Workload::Container(container) = &spec.workload { Some(&container.image) } else { None }
+}
+
 impl DeployTerms {
     pub(super) fn parse(request: &DeployServiceRequest) -> Result<Self, ApiError> {
         Ok(Self {
@@ -45,6 +50,9 @@ impl DeployTerms {
             data: crate::data::parse_existing_data(request)?,
             project: (!request.project.is_empty()).then(|| request.project.parse()).transpose()?,
             commit: (!request.commit.is_empty()).then(|| request.commit.clone()),
+            rehearsed_in: (!request.rehearsed_in.is_empty())
+                .then(|| request.rehearsed_in.parse())
+                .transpose()?,
             pruned: request.prune.iter().map(|name| name.parse()).collect::<Result<_, _>>()?,
             replaces: (request.replaces > 0).then_some(request.replaces),
             config_versions: request
@@ -61,6 +69,32 @@ impl DeployTerms {
         for config in spec.assets.configs.iter_mut().filter(|it| it.is_stored() && it.version == 0) {
             config.version = self.config_versions.get(&config.name).copied().unwrap_or(0);
         }
+    }
+
+    /// Gives each service the image that the same tag stood for in the rehearsal.
+    pub(super) fn take_rehearsed_images(
+        &self,
+        state: &State,
+        mut specs: Vec<Arc<ServiceSpec>>,
+    ) -> Vec<Arc<ServiceSpec>> {
+        let of_clone = self.rehearsed_in.iter().flat_map(|clone| state.releases_of(clone));
+        // The newest release of the clone is the way back that the rehearsal has tried.
+        let rehearsed = of_clone.map(|(_, release)| release).find(|release| release.restores.is_none());
+        for member in rehearsed.iter().flat_map(|release| release.members.values()) {
+            let Some(image) = find_image(&member.spec).filter(|_| member.spec.image_pin.is_some()) else {
+                continue;
+            };
+            let is_same = |spec: &ServiceSpec| {
+                member.spec.origin.clone_of == spec.group && find_image(spec) == Some(image)
+            };
+            for spec in specs.iter_mut().filter(|spec| is_same(spec)) {
+                // A service that keeps the image which it has is not restarted for a sibling's newer one.
+                if state.services.get(&spec.name).is_none_or(|old| old.spec.image_pin != spec.image_pin) {
+                    Arc::make_mut(spec).image_pin.clone_from(&member.spec.image_pin);
+                }
+            }
+        }
+        specs
     }
 
     pub(super) fn check_project(&self, specs: &[Arc<ServiceSpec>]) -> Result<(), ApiError> {

@@ -13,7 +13,7 @@ use quorate_state::{
     CandidateRelease, DataRollback, DataRollbackStage, Release, ReleaseFate, ReleaseMember, ReleaseMembers,
     ReleaseTurn, State,
 };
-use quorate_view::recall_members;
+use quorate_view::{ShownRehearsal, list_rehearsals, recall_members};
 
 use crate::field_changes::{added_service, compare_services, removed_service};
 
@@ -54,6 +54,10 @@ pub(super) fn list_releases(
         candidate: candidate.map(|candidate| describe_candidate(state, &project, candidate)),
         data_rollback: state.data_rollbacks.get(&project).map(describe_data_rollback),
         backup_before_failure: offer.map(|(_, backup)| backup.id.to_string()),
+        rehearsals: list_rehearsals(state, &project)
+            .into_iter()
+            .map(|it| describe_rehearsal(&project, it))
+            .collect(),
         ..ListReleasesResponse::default()
     };
     for (number, release) in state.releases_of(&project) {
@@ -102,6 +106,19 @@ pub(super) fn list_releases(
         response.changes = compare_members(&find_members(from)?, &find_members(request.diff_to)?);
     }
     Ok(response)
+}
+
+fn describe_rehearsal(project: &GroupName, shown: ShownRehearsal) -> proto::ReleaseRehearsal {
+    let ShownRehearsal { release, is_running, rehearsal } = shown;
+    proto::ReleaseRehearsal {
+        release,
+        is_running,
+        at_ms: rehearsal.at.0,
+        took_ms: rehearsal.took.0,
+        findings: rehearsal.list_findings(project),
+        has_warnings: rehearsal.has_warnings(),
+        failure: rehearsal.failure,
+    }
 }
 
 fn is_server(spec: &ServiceSpec) -> bool {

@@ -10,9 +10,11 @@ use quorate_model::units::WallMs;
 use quorate_proto::error::ApiError;
 use quorate_proto::service_service_server::ServiceService;
 use quorate_proto::{
-    CallResult, DeployServiceRequest, GetRequest, ListInstancesResponse, ListOperationsResponse,
-    ListReleasesRequest, ListReleasesResponse, ListRequest, ListServicesResponse, LogsRequest, LogsResponse,
-    PlanChangesRequest, PlanResponse, Service, ViewSelection, WhyRequest, WhyResponse, change_handlers,
+    CallResult, ClonePageRequest, ClonePageResponse, DeployCloneRequest, DeployCloneResponse,
+    DeployServiceRequest, GetRequest, ListInstancesResponse, ListOperationsResponse, ListReleasesRequest,
+    ListReleasesResponse, ListRequest, ListServicesResponse, LogsRequest, LogsResponse, PlanChangesRequest,
+    PlanResponse, RecordRehearsalRequest, Service, ServiceRequest, ViewSelection, WhyRequest, WhyResponse,
+    change_handlers,
 };
 use quorate_state::command::Command;
 use quorate_state::plan_report::Preview;
@@ -25,7 +27,7 @@ use crate::ports::{InstanceLogSelection, NodeApi};
 use crate::release_orders::DeployTerms;
 use crate::stream_limit::StreamLimit;
 use crate::write::WriteResult;
-use crate::{deploy, operator_access, read, rollouts, run_logs, way_back, write};
+use crate::{clones, deploy, operator_access, read, rollouts, run_logs, way_back, write};
 
 pub(super) struct ServicesApi(pub(super) Arc<dyn NodeApi>, pub(super) StreamLimit);
 
@@ -93,6 +95,26 @@ impl ServiceService for ServicesApi {
         plan.notes.extend(notes);
         plan.meaning.get_or_insert_default().informing_notes.extend(informing);
         Ok(Response::new(plan))
+    }
+
+    async fn deploy_clone(&self, request: Request<DeployCloneRequest>) -> CallResult<DeployCloneResponse> {
+        Ok(Response::new(clones::deploy_clone(&*self.0, request.into_inner()).await?))
+    }
+
+    async fn plan_clone(&self, request: Request<DeployCloneRequest>) -> CallResult<PlanResponse> {
+        Ok(Response::new(clones::plan_clone(&*self.0, request.get_ref()).await?))
+    }
+
+    async fn empty_clone(&self, request: Request<ServiceRequest>) -> WriteResult {
+        clones::empty_clone(&*self.0, request.into_inner()).await
+    }
+
+    async fn request_clone_page(&self, request: Request<ClonePageRequest>) -> CallResult<ClonePageResponse> {
+        Ok(Response::new(clones::request_page(&*self.0, request.into_inner()).await?))
+    }
+
+    async fn record_rehearsal(&self, request: Request<RecordRehearsalRequest>) -> WriteResult {
+        clones::record_rehearsal(&*self.0, request.into_inner()).await
     }
 
     async fn plan_changes(&self, request: Request<PlanChangesRequest>) -> CallResult<PlanResponse> {

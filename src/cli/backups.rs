@@ -27,18 +27,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate backups
-  quorate backups shop --now       back a stack or an instance up, as before an upgrade")]
+  quorate backups shop --now       back a stack or an instance up, as before an upgrade
+  quorate backups shop --prove     find out whether its newest backup restores")]
 pub struct BackupsArgs {
     #[command(flatten)]
     pub(super) list: ListArgs,
     /// Make a backup of the named stack, service or instance, and wait until it is stored
     #[arg(long, requires = "filter", conflicts_with_all = ["watch", "local"])]
     pub(super) now: bool,
+    /// Restore the named project's newest backup into a sealed clone, wait until that is healthy, and remove it
+    #[arg(long, requires = "filter", conflicts_with_all = ["watch", "local", "now"])]
+    pub(super) prove: bool,
 }
 
 pub(super) async fn run_backups_command(client: &mut ApiClient, args: &BackupsArgs) -> Result<(), ApiError> {
     match &args.list.filter {
         Some(subject) if args.now => back_up_now(client, subject).await,
+        Some(project) if args.prove => crate::clones::proof::prove_backup(client, project).await,
         Some(_) | None => list_backups(client, &args.list).await,
     }
 }
@@ -128,16 +133,22 @@ fn backup_rows(view: &ClusterView) -> Vec<Value> {
         })
     });
     let of_data = list_data_backups(view).map(|(data, it)| {
-        json!({
+        let mut row = json!({
             "instance": data.instance, "repository": it.repository, "schedule": it.schedule, "due_at": it.due_at,
             "backups": it.backups, "trouble": it.describe_trouble(view.at), "pruning_failure": it.pruning_failure,
-        })
+        });
+        if !it.proof.is_empty() {
+            row["proof"] = json!(it.proof);
+        }
+        row
     });
     rows.chain(of_data).collect()
 }
 
 fn list_data_backups(view: &ClusterView) -> impl Iterator<Item = (&DataView, &DataBackupsView)> {
-    view.data.values().filter_map(|data| Some((&**data, data.backups.as_ref()?)))
+    // A clone only reads the backups of its original.
+    let own = view.data.values().filter(|data| view.find_clone_of(&data.instance).is_none());
+    own.filter_map(|data| Some((&**data, data.backups.as_ref()?)))
 }
 
 fn backups_table(view: &ClusterView, filter: &str) -> String {
@@ -145,7 +156,8 @@ fn backups_table(view: &ClusterView, filter: &str) -> String {
         Some(line) if view.cluster.backups.is_empty() => line,
         line => line.unwrap_or_default() + &node_backups_table(view, filter),
     };
-    let of_data = format_all_data(view, filter) + &instance_backups_table(view, filter);
+    let of_data =
+        format_all_data(view, filter) + &instance_backups_table(view, filter) + &proofs_table(view, filter);
     let heading = if of_data.is_empty() { "" } else { "the cluster's state:\n" };
     format!("{of_data}{heading}{of_cluster}{}", format_outside_needs(view, filter))
 }
@@ -171,6 +183,20 @@ fn instance_backups_table(view: &ClusterView, filter: &str) -> String {
     }
     let of_data = table.render_matches(filter, "no instance has backups");
     format!("the data of instances (`quorate state INSTANCE` lists each backup):\n{of_data}\n")
+}
+
+/// Empty unless a proof was asked for or is scheduled.
+fn proofs_table(view: &ClusterView, filter: &str) -> String {
+    if list_data_backups(view).all(|(_, it)| it.proof.is_empty()) {
+        return String::new();
+    }
+    let mut table = TextTable::new(["PROJECT", "BACKUP", "PROOF"]);
+    for (data, it) in list_data_backups(view) {
+        let Some(words) = it.proof.describe(view.at) else { continue };
+        let backup = it.proof.last.as_ref().map(|proof| proof.backup.to_string()).unwrap_or_default();
+        table.add_match(filter, it, [data.service.stack_name().to_owned(), backup, words]);
+    }
+    format!("proofs (a restore takes about as long):\n{}\n", table.render_matches(filter, "none"))
 }
 
 /// The table of an instance's backups for `quorate state`, after an empty line. Empty without `state.backup`.

@@ -175,7 +175,7 @@ impl ClusterCommand {
             | Self::Sessions(list)
             | Self::Groups(list)
             | Self::Deleted(list) => !list.watch,
-            Self::Backups(args) => !args.now && !args.list.watch,
+            Self::Backups(args) => !args.now && !args.prove && !args.list.watch,
             Self::Alerts(args) => !args.test && !args.list.watch,
             Self::State(args) => !args.is_decision(),
             Self::Why(_) | Self::Versions(_) | Self::History(_) => true,

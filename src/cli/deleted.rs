@@ -73,6 +73,11 @@ pub(super) async fn delete_services(
             "remove them",
         ));
     }
+    if let ([name], None) | ([], Some(name)) = (&args.services[..], &args.group)
+        && crate::clones::is_clone(client, name).await
+    {
+        return crate::clones::delete_clone(client, name, &args.wait, is_dry_run).await;
+    }
     let verb = if args.purge { BatchVerb::Purge } else { BatchVerb::Delete };
     let outcome = match &args.services[..] {
         [name] => match find_scope(client, name).await? {

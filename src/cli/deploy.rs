@@ -19,6 +19,8 @@ use quorate_view::VerdictWord;
 use serde_json::json;
 
 use crate::client::{ApiClient, write_call};
+use crate::clones::rehearsal::rehearse_if_wanted;
+use crate::clones::{self, CloneArgs};
 use crate::data_list::KnownBackupGaps;
 use crate::deleted;
 use crate::deploy_summary::{AcceptedDeploy, print_summary};
@@ -53,6 +55,8 @@ const PLAN_PATIENCE: Duration = Duration::from_secs(2);
   cat web.yaml | quorate deploy -f -
   git archive HEAD | ssh HOST sudo quorate deploy - --wait
   git archive HEAD | ssh HOST sudo quorate deploy - -f deploy/compose.yaml
+  quorate deploy . --rehearse --wait               release to a clone first
+  quorate deploy . --name shop-pr12 --data-from shop --wait
 
 Either all services in the files are accepted, or none. With --wait, the command exits with 0 when
 every instance is healthy or has completed, and with 1 as soon as the new version fails.")]
@@ -76,7 +80,7 @@ pub struct PlanArgs {
 #[derive(Debug, Default, Args)]
 pub(super) struct FileArgs {
     /// Service files in YAML or JSON, a folder of them, or a Compose file, crontab or unit; `-` reads stdin; if that is a tar archive, the other files are paths in it
-    #[arg(value_name = "FILE", required_unless_present = "file")]
+    #[arg(value_name = "FILE", required_unless_present_any = ["file", "data_from"])]
     paths: Vec<PathBuf>,
     /// Read this file or folder, like an argument without -f; may be repeated
     #[arg(short, long)]
@@ -103,20 +107,26 @@ pub(super) struct FileArgs {
     #[arg(long, value_name = "NAME", requires = "restrict_to")]
     allow_image: Vec<String>,
     #[command(flatten)]
-    choices: Box<TranslationArgs>,
+    pub(super) choices: Box<TranslationArgs>,
+    #[command(flatten)]
+    pub(super) clone: Box<CloneArgs>,
 }
 
 impl FileArgs {
     /// A request with the flags, and no text yet.
-    fn begin_request(&self) -> DeployServiceRequest {
+    pub(super) fn begin_request(&self) -> DeployServiceRequest {
         DeployServiceRequest { keep_replicas: self.keep_replicas, pull: self.pull, ..Default::default() }
     }
 
-    fn build_flags(&self) -> BuildFlags {
+    pub(super) fn build_flags(&self) -> BuildFlags {
         BuildFlags { is_forced: self.build, pull: self.pull, is_trusted: self.restrict_to.is_none() }
     }
 
-    async fn read_files(&self, client: &mut ApiClient) -> Result<GivenFiles, ApiError> {
+    pub(super) fn has_files(&self) -> bool {
+        !self.paths.is_empty() || !self.file.is_empty()
+    }
+
+    pub(super) async fn read_files(&self, client: &mut ApiClient) -> Result<GivenFiles, ApiError> {
         client.data_dir = find_data_dir().or(client.data_dir.take());
         if let Some(input) = with_cockpit(|call| call.deploy.input.take()).flatten() {
             return self.choices.take_input(input);
@@ -151,6 +161,9 @@ impl FileArgs {
 
 pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) -> Result<(), ApiError> {
     let DeployArgs { file: args, wait } = args;
+    if args.clone.is_given() {
+        return clones::deploy_clone(client, args, &wait).await;
+    }
     let given = args.read_files(client).await?;
     deploy_given(client, given, args, wait, None).await
 }
@@ -174,7 +187,7 @@ pub(super) async fn release_edit(
 async fn deploy_given(
     client: &mut ApiClient,
     mut given: GivenFiles,
-    args: FileArgs,
+    mut args: FileArgs,
     wait: WaitArgs,
     edit_turn: Option<EditTurn>,
 ) -> Result<(), ApiError> {
@@ -193,7 +206,7 @@ async fn deploy_given(
     if let Some(project) = shared_project.filter(|_| edit_turn.is_none()) {
         ticket =
             await_earlier_deploys(client, project.as_str(), Duration::from_millis(wait.timeout.0)).await?;
-        if may_build || args.restrict_to.is_some() {
+        if may_build || args.restrict_to.is_some() || args.clone.wants_rehearsal(&described) {
             known_release = Some(fetch_newest_number(client, project.as_str()).await?);
         }
     }
@@ -206,6 +219,12 @@ async fn deploy_given(
         let (checked, _) = check_import(client, files, &args, IntakeMode::Copy, WantedNotes::None).await?;
         checked.build_images(files, args.build_flags()).await?;
     }
+    // An edit in the cockpit changes no code, and whoever makes it is waiting.
+    let rehearsed = match edit_turn {
+        None => rehearse_if_wanted(client, &mut given, &args, &described, &wait).await?,
+        Some(_) => None,
+    };
+    args.clone.rehearsed_in = rehearsed.as_ref().map(|it| it.name_clone().to_owned());
     let known_gaps = KnownBackupGaps::fetch(client, &described).await;
     let SubmittedDeploy { mut answer, names, project, leftovers } = match edit_turn.zip(shared_project) {
         Some((edit, project)) => {
@@ -214,6 +233,10 @@ async fn deploy_given(
             submit_files(client, &mut given, &args, edit.turn).await?
         }
         None => submit_in_turn(client, &mut given, &described, &args, &wait, known_release).await?,
+    };
+    let rehearsal = match rehearsed {
+        Some(passed) => Some(passed.conclude(client, answer.release).await),
+        None => None,
     };
     if let (GivenFiles::Foreign(files), Some(project)) = (&mut given, &project) {
         files.store_source(client, project, answer.release).await;
@@ -249,6 +272,7 @@ async fn deploy_given(
         Some(project) => WriteReport::of_project(&what, project, &answer),
         None => WriteReport::of_services(&what, &answer),
     };
+    report.json.extend(rehearsal.map(|rehearsal| ("rehearsal", rehearsal)));
     if args.prune {
         report.json.push(("pruned", json!(pruned)));
     }
@@ -328,7 +352,8 @@ async fn submit_files(
     args: &FileArgs,
     turn: DeployTurn,
 ) -> Result<SubmittedDeploy, ApiError> {
-    let mut request = DeployServiceRequest { replaces: turn.replaces, ..args.begin_request() };
+    let rehearsed_in = args.clone.rehearsed_in.clone().unwrap_or_default();
+    let mut request = DeployServiceRequest { replaces: turn.replaces, rehearsed_in, ..args.begin_request() };
     let translated;
     let (text, leftovers, intake) = match given {
         GivenFiles::Own(text) => (&*text, find_leftovers(client, text, args).await?, DataIntake::default()),
@@ -426,7 +451,7 @@ async fn foresee_ended_failovers(
     (!plan.meaning?.ended_failovers.is_empty()).then_some(plan.tolerance)
 }
 
-async fn check_import(
+pub(super) async fn check_import(
     client: &mut ApiClient,
     files: &mut ForeignFiles,
     args: &FileArgs,
@@ -489,6 +514,9 @@ async fn request_plan(
 }
 
 pub(super) async fn plan_deploy(client: &mut ApiClient, args: FileArgs) -> Result<(), ApiError> {
+    if args.clone.is_given() {
+        return clones::plan_clone(client, args).await;
+    }
     let given = args.read_files(client).await?;
     plan_given(client, given, args).await
 }

@@ -15,6 +15,7 @@ mod catalogue;
 mod certificate_bundle;
 mod choices;
 pub mod client;
+mod clones;
 pub mod cluster;
 pub mod cluster_commands;
 mod configs;

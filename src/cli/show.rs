@@ -126,7 +126,14 @@ pub(super) async fn list_services(client: &mut ApiClient, args: &ListArgs) -> Re
         rows: |view| json_rows(view.services.values()),
         table: services_table,
     };
-    print_list(client, args, list).await
+    crate::list::print_extended_list(client, args, list, add_clones).await
+}
+
+fn add_clones(answer: &mut Value, view: &ClusterView, filter: &str) {
+    if !view.cluster.clones.is_empty() {
+        let clones = view.cluster.clones.iter().map(|clone| json!(clone)).collect();
+        answer["clones"] = Value::Array(filter_rows(clones, filter));
+    }
 }
 
 fn services_table(view: &ClusterView, filter: &str) -> String {

@@ -5,7 +5,7 @@ use quorate_model::named::Names;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ViewSelection, ViewTable};
 use quorate_view::table_cells::service_cells;
-use quorate_view::{ClusterView, DataView, ServiceView, Severity};
+use quorate_view::{CloneView, ClusterView, DataView, ServiceView, Severity};
 
 use crate::client::ApiClient;
 use crate::fetch::fetch_selection;
@@ -111,7 +111,24 @@ pub(super) fn list_service_rows(view: &ClusterView) -> Vec<(&ServiceView, [Strin
         ));
         rows.extend(members.into_iter().map(|member| (&**member, service_cells(member))));
     }
+    for clone in view.cluster.clones.iter().rev() {
+        put_below_original(&mut rows, clone, view);
+    }
     rows
+}
+
+/// Moves the rows of a clone below those of its original, and lets the first one say what they are.
+fn put_below_original(rows: &mut Vec<(&ServiceView, [String; 8])>, clone: &CloneView, view: &ClusterView) {
+    let mut own = Vec::from_iter(rows.extract_if(.., |(it, _)| it.group.as_ref() == Some(&clone.name)));
+    own.sort_by_key(|(service, _)| service.spec.stack.is_none());
+    if let Some((service, [name, .., why])) = own.first_mut() {
+        *name = format!("{} (clone)", service.name.stack_name());
+        let summary = clone.summarize(view.at);
+        *why = if why.is_empty() { summary } else { format!("{summary}; {why}") };
+    }
+    let last = rows.iter().rposition(|(service, _)| service.group.as_ref() == Some(&clone.original));
+    let position = last.map_or(rows.len(), |last| last + 1);
+    rows.splice(position..position, own);
 }
 
 /// The table of a stack's volumes, after an empty line.

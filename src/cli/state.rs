@@ -104,12 +104,12 @@ pub struct StateArgs {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum RestorePoint {
+pub(super) enum RestorePoint {
     Backup(WantedBackup),
     Until(WallMs),
 }
 
-fn parse_restore_point(text: &str) -> Result<RestorePoint, String> {
+pub(super) fn parse_restore_point(text: &str) -> Result<RestorePoint, String> {
     text.parse().map(RestorePoint::Backup).or_else(|not_an_id: String| {
         // A mistyped id must not be read as a number of seconds or days.
         if text.len() > 4 && text.bytes().all(|digit| digit.is_ascii_hexdigit())

@@ -4,7 +4,10 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::ServiceName;
-use quorate_proto::{FieldChange, ListReleasesResponse, ProjectRelease, ReleaseFate};
+use quorate_model::project_clone::rehearsal::describe_span;
+use quorate_model::text::clean_line;
+use quorate_model::units::Millis;
+use quorate_proto::{FieldChange, ListReleasesResponse, ProjectRelease, ReleaseFate, ReleaseRehearsal};
 
 /// The changes of a service are printed on one line if they fit in this many characters.
 const MAX_LINE: usize = 110;
@@ -137,6 +140,17 @@ pub fn summarize_release(project: &str, changes: &[FieldChange]) -> [String; 2] 
         format!("{services} ({})", Vec::from_iter(images).join(", "))
     };
     [whole, short]
+}
+
+/// Such as `passed in 41 s`.
+pub fn describe_rehearsal(rehearsal: &ReleaseRehearsal) -> String {
+    let took = describe_span(Millis(rehearsal.took_ms));
+    match &rehearsal.failure {
+        _ if rehearsal.is_running => "is running, unless its deploy was interrupted".to_owned(),
+        Some(why) => format!("failed after {took}, so nothing was deployed: {}", clean_line(why)),
+        None if rehearsal.has_warnings => format!("passed in {took}, with warnings"),
+        None => format!("passed in {took}"),
+    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_proto::{FieldChange, ListReleasesRequest, ListReleasesResponse, ProjectRelease};
 use quorate_state::{ReleaseFate, ReleaseTurn};
 use quorate_tui::{
-    FileDiffLine, ListedRelease, ReleaseAnswer, ReleaseComparison, ReleaseList, ReleaseQuery, ReleasedService,
+    FileDiffLine, ListedRehearsal, ListedRelease, ReleaseAnswer, ReleaseComparison, ReleaseList,
+    ReleaseQuery, ReleasedService,
 };
 use similar::{DiffTag, TextDiff};
 use tonic::{Response, Status};
@@ -68,9 +69,21 @@ fn read_list(list: &ListReleasesResponse) -> ReleaseList {
         departed: departed.map(|name| shorten_member(&list.project, name).to_owned()).collect(),
         has_all_departed: current
             .is_some_and(|it| it.server_count > 0 && it.departed_servers.len() == it.server_count as usize),
+        rehearsals: list.rehearsals.iter().map(read_rehearsal).collect(),
         is_prepared: candidate.is_some_and(|it| it.is_prepared),
         awaits_backup: candidate.is_some_and(|it| it.awaits_backup),
         irreversible: irreversible.map(|service| shorten_member(&list.project, service).to_owned()),
+    }
+}
+
+fn read_rehearsal(rehearsal: &proto::ReleaseRehearsal) -> ListedRehearsal {
+    ListedRehearsal {
+        release: (rehearsal.release > 0).then_some(rehearsal.release),
+        is_running: rehearsal.is_running,
+        has_failed: rehearsal.failure.is_some(),
+        has_warnings: rehearsal.has_warnings,
+        outcome: crate::change_words::describe_rehearsal(rehearsal),
+        findings: rehearsal.findings.clone(),
     }
 }
 

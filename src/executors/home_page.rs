@@ -18,25 +18,39 @@ pub async fn ask_home_page(spec: &ServiceSpec) -> PageAnswer {
 }
 
 async fn fetch_status(spec: &ServiceSpec) -> Option<u16> {
-    let Workload::Container(container) = &spec.workload else { return None };
-    let address = find_published_port(container, spec.find_offered_port()?);
     // An application may fail on a name that it does not know.
     let routes = list_routes(&spec.labels).into_iter();
     let route = routes.min_by_key(|route| (!route.has_name(), route.is_wildcard()))?;
     let host = if route.host == "*" { "localhost".to_owned() } else { choose_sample_name(&route.host) };
     let root = route.root_path();
-    let mut path = root.clone();
+    fetch_page(spec, &host, route.has_name(), &root, root.clone()).await
+}
+
+/// The status with which a page answers, after the redirects within its site. The caller sets a timeout.
+pub async fn ask_page(spec: &ServiceSpec, host: &str, path: &str) -> Option<u16> {
+    fetch_page(spec, host, true, "/", path.to_owned()).await
+}
+
+async fn fetch_page(
+    spec: &ServiceSpec,
+    host: &str,
+    is_https: bool,
+    root: &str,
+    mut path: String,
+) -> Option<u16> {
+    let Workload::Container(container) = &spec.workload else { return None };
+    let address = find_published_port(container, spec.find_offered_port()?);
     let mut status = None;
     for _ in 0..=MAX_REDIRECTS {
-        let request = Request::get(&path).header("host", &host).header("user-agent", "quorate-probe");
+        let request = Request::get(&path).header("host", host).header("user-agent", "quorate-probe");
         // Without this header, many frameworks only redirect to HTTPS.
-        let request = request.header("x-forwarded-proto", if route.has_name() { "https" } else { "http" });
+        let request = request.header("x-forwarded-proto", if is_https { "https" } else { "http" });
         let Ok(request) = request.header("connection", "close").body(String::new()) else { break };
         let (stream, _) = address.connect().await.ok()?;
         let (response, _connection) = send_http_request(Box::new(stream), request).await.ok()?;
         status = Some(response.status().as_u16());
         let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
-        match location.and_then(|it| find_own_path(it.to_str().ok()?, &host, &root)) {
+        match location.and_then(|it| find_own_path(it.to_str().ok()?, host, root)) {
             Some(next) if next != path => path = next.to_owned(),
             Some(_) | None => break,
         }

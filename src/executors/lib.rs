@@ -48,7 +48,7 @@ pub use accept_queues::{has_listener, list_waiting_clients};
 pub use addresses::explain_foreign_holder;
 pub use container::{ContainerExecutor, EngineAccess};
 pub use health_probe::run_as_instance;
-pub use home_page::ask_home_page;
+pub use home_page::{ask_home_page, ask_page};
 pub use instances::Instances;
 #[cfg(feature = "libvirt")]
 pub use libvirt::{DomainType, LibvirtExecutor};

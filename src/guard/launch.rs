@@ -204,6 +204,8 @@ impl InstanceProgram<'_> {
             procs_files,
             switch.then(|| account.clone()),
             may_bind_low_ports(&start.spec),
+            // A clone is the first to be killed when memory runs out.
+            if start.spec.is_of_clone() { "1000" } else { "0" },
             &folder,
             File::from(progress_writer),
         )?;
@@ -255,6 +257,7 @@ fn install_child_setup(
     procs_files: Vec<File>,
     account: Option<Account>,
     binds_low_ports: bool,
+    oom_score: &'static str,
     folder: &Path,
     progress_writer: File,
 ) -> anyhow::Result<()> {
@@ -275,7 +278,7 @@ fn install_child_setup(
         // Instances inherit neither the guard's priority nor its protection from the OOM killer.
         quorate_host::system::reset_priority();
         if let Ok(score) = open(c"/proc/self/oom_score_adj", OFlags::WRONLY, Mode::empty()) {
-            let _ = rustix::io::write(score, b"0");
+            let _ = rustix::io::write(score, oom_score.as_bytes());
         }
         report_step(LaunchStep::Account)?;
         if let Some((uid, gid)) = ids {

@@ -357,6 +357,9 @@ impl Supervisor {
         // The engine may have reset the limits of the parent group.
         if let Some(group) = &run.group {
             let _ = group.track_memory_hits(run.record.start.spec.workload.limits().memory);
+            if run.record.start.spec.is_of_clone() {
+                group.set_lowest_weight();
+            }
         }
         // The run was ordered to stop while its engine was starting it, so it gets no grace period.
         if let Some(ending) = &mut run.record.ending {

@@ -227,6 +227,9 @@ impl Supervisor {
             Some(group) => drop(group.track_memory_hits(limits.memory)),
             None => {}
         }
+        if let Some(group) = group.filter(|_| start.spec.is_of_clone()) {
+            group.set_lowest_weight();
+        }
         let record = RunRecord {
             start: crate::hooks::at_first_step(start, boot_now()),
             node,

@@ -7,6 +7,7 @@ pub mod beneath;
 pub mod bounded_read;
 pub mod certificate_validity;
 pub mod cgroup_mounts;
+pub mod clone_network;
 pub mod closed_folders;
 pub mod cluster_time;
 pub mod confinement;

@@ -20,9 +20,9 @@ pub struct AttachedContainer {
     pub bridge: Option<String>,
 }
 
-struct KernelLink {
-    index: u32,
-    name: String,
+pub(crate) struct KernelLink {
+    pub(crate) index: u32,
+    pub(crate) name: String,
     peer: Option<u32>,
     bridge: Option<u32>,
 }
@@ -38,7 +38,7 @@ fn parse_link(message: &[u8]) -> Option<KernelLink> {
     })
 }
 
-fn list_links() -> io::Result<Vec<KernelLink>> {
+pub(crate) fn list_links() -> io::Result<Vec<KernelLink>> {
     let messages = call_netlink(None, libc::RTM_GETLINK, NLM_F_DUMP, &[0; HEADER_BYTES])?;
     Ok(messages.iter().filter_map(|message| parse_link(message)).collect())
 }

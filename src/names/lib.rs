@@ -11,6 +11,7 @@ mod messages;
 mod podman;
 mod private_table;
 mod routes;
+mod seal;
 mod status;
 mod table;
 
@@ -19,5 +20,9 @@ pub use egress::EgressWatch;
 pub use installation::{NameInstallation, has_traces, remove_traces};
 pub use private_table::{PortClosure, PrivateTable};
 pub use routes::choose_range;
+pub use seal::{
+    DatabaseOpening, RefusedPacket, SealFailure, SealOpenings, SealTable, has_unused_seal,
+    remove_unused_seals,
+};
 pub use status::{NameStatus, NameTrouble};
 pub use table::{has_private_table, remove_private_table};

@@ -29,10 +29,10 @@ pub(crate) const GET_TABLE: u16 = 0x0a01;
 const GET_GENERATION: u16 = 0x0a10;
 pub(crate) const TABLE_NAME: u16 = 1;
 const GENERATION_ID: u16 = 1;
-const INET_HEADER: [u8; 4] = [1, 0, 0, 0];
+pub(crate) const INET_HEADER: [u8; 4] = [1, 0, 0, 0];
 pub(crate) const PRIVATE_TABLE: &str = "inet quorate_private";
 
-/// How often this process has changed the table of private ports. That is no reason to load all names again.
+/// How often this process has changed the table of private ports, or the seal. That is no reason to load all names again.
 static PRIVATE_CHANGES: AtomicU32 = AtomicU32::new(0);
 
 /// True for a bridge such as `br-lan`, which only looks like one of Docker's.

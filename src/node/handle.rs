@@ -310,6 +310,14 @@ impl NodeApi for NodeHandle {
         crate::data::restore_rehearsal::ask_node(&self.0, node, slot, change).boxed()
     }
 
+    fn request_clone_page(
+        &self,
+        clone: quorate_model::ids::GroupName,
+        page: quorate_model::project_clone::pages::PageRequest,
+    ) -> BoxFuture<'_, anyhow::Result<Option<u16>>> {
+        crate::clone_trials::pages::request_page(&self.0, clone, page).boxed()
+    }
+
     fn look_for_mount(&self, mount: quorate_state::ReturningMount) -> BoxFuture<'_, Option<bool>> {
         crate::supplies::look_on_node(&self.0, mount.node, mount.engine, mount.source).boxed()
     }

@@ -10,6 +10,7 @@
 mod agents;
 mod assets;
 pub mod background;
+mod clone_trials;
 mod command;
 mod config_file;
 mod config_path;

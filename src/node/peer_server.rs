@@ -263,6 +263,10 @@ impl Bulk for BulkCallServer {
         crate::data::database_orders::answer_call(&self.0, request.get_ref()).await.map(Response::new)
     }
 
+    async fn request_clone_page(&self, request: Request<Packet>) -> CallResult<Packet> {
+        crate::clone_trials::pages::answer_call(&self.0, request.get_ref()).await.map(Response::new)
+    }
+
     async fn old_secret(&self, _: Request<Packet>) -> CallResult<Packet> {
         Ok(Response::new(encode_packet(&self.0.peers.secret.old_text())))
     }

@@ -427,9 +427,11 @@ fn build_node(
             this: ThisNode::new(identity, raft_id, boot, facts),
             peers: Peers::new(key, local_epoch, dialer, datagrams, leader_queue, &options.address_overrides),
             names: crate::context::names::NameBoard::new(options),
+            seal: crate::context::seal_board::SealBoard::new(&options.data_dir),
             wakeups: Wakeups::default(),
             disks: Default::default(),
             node_reports: Mutex::default(),
+            clone_findings: Mutex::default(),
             local_work,
             assets: Arc::new(NodeAssets::new(&options.data_dir)),
             span_exporter: options.config.traces.clone().map(|collector| {
@@ -481,6 +483,8 @@ fn start_member_loops(context: &Arc<NodeContext>) {
     work.spawn(rebuild::await_hosts(context.clone()));
     work.spawn(reach::address_announcement::announce_new_address(context.clone()));
     work.spawn(crate::release_trials::answer_questions(context.clone()));
+    work.spawn(crate::clone_trials::steps::measure_rehearsals(context.clone()));
+    work.spawn(crate::leader::clones::tend_clones(context.clone()));
     work.spawn(network::service_watch::watch_entrances(context.clone()));
     work.spawn(network::service_watch::watch_accept_queues(context.clone()));
     work.spawn(fencing::survey_fence_tools(context.clone()));
@@ -507,6 +511,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     work.spawn(effects::idle_slots::hide_idle_slots(context.clone()));
     work.spawn(network::names::keep_names(context.clone()));
     work.spawn(network::port_closing::keep_ports_closed(context.clone()));
+    work.spawn(network::seal::keep_clones_sealed(context.clone()));
     work.spawn(data::database_duties::carry_out_duties(context.clone()));
     work.spawn(data::database_duties::expire_databases(context.clone()));
     work.spawn(assets::keep_copies(context.clone()));

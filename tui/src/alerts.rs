@@ -29,7 +29,7 @@ impl App {
                 || service.rollout.as_ref().is_some_and(|rollout| rollout.rollback.is_some())
         };
         for (name, service) in changed_rows(before.map(|old| &old.services), &view.services) {
-            if service.is_some_and(is_troubled) {
+            if service.filter(|service| !service.spec.is_of_clone()).is_some_and(is_troubled) {
                 self.troubled_services.insert(name.clone());
             } else {
                 self.troubled_services.remove(name);
@@ -57,7 +57,10 @@ impl App {
                 self.alerts.push(RowSubject::Service(service.name.clone()));
             }
         }
-        let jobs = view.jobs.values().filter(|job| job.verdict.level >= Severity::Warning);
+        let jobs = view
+            .jobs
+            .values()
+            .filter(|job| job.verdict.level >= Severity::Warning && !job.spec.is_of_clone());
         self.alerts.extend(jobs.map(|job| RowSubject::Job(job.name.clone(), None)));
         self.alert_count = self.situation.troubles().len()
             + self.list_lone_alerts().len()

@@ -130,7 +130,7 @@ impl Board {
             } else {
                 self.switching.remove(name);
             }
-            match service.filter(|service| is_unlisted(service)) {
+            match service.filter(|service| is_unlisted(service) && !service.spec.is_of_clone()) {
                 Some(service) => self.unlisted.insert(name.clone(), service.count_for_totals()),
                 None => self.unlisted.remove(name),
             };

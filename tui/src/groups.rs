@@ -49,7 +49,9 @@ pub(crate) fn gather_groups(
             parts.members.push(service.clone());
         }
     }
-    groups.retain(|_, parts| parts.owner.is_some() || parts.members.len() > 1);
+    groups.retain(|name, parts| {
+        parts.owner.is_some() || parts.members.len() > 1 || view.find_clone(name.as_str()).is_some()
+    });
     if groups.is_empty() {
         return rows;
     }
@@ -71,6 +73,9 @@ pub(crate) fn gather_groups(
         }
     }
     let mut gathered = Vec::new();
+    let mut clones = Vec::new();
+    // Where the rows of each group end.
+    let mut ends = BTreeMap::new();
     for (row, name) in rows.iter().zip(group_of_row) {
         let Some(name) = name else {
             gathered.push(row.clone());
@@ -80,8 +85,22 @@ pub(crate) fn gather_groups(
         let is_open = is_open(name);
         let mut listed = std::mem::take(&mut parts.with_rows);
         listed.retain(|service| is_open || service.verdict.level > Severity::Ok || is_pinned(service));
-        gathered.extend(make_entry(name, parts, is_open, listed.len()));
-        gathered.extend(listed.into_iter().map(TableRow::Service));
+        let entry = make_entry(name, parts, is_open, listed.len());
+        let own = entry.into_iter().chain(listed.into_iter().map(TableRow::Service));
+        if let Some(clone) = view.find_clone(name.as_str()) {
+            clones.push((&clone.original, Vec::from_iter(own)));
+        } else {
+            gathered.extend(own);
+            ends.insert(name, gathered.len());
+        }
+    }
+    // A clone follows the entry of its original, or else all rows. Inserting from the bottom keeps the positions valid.
+    let bottom = gathered.len();
+    let find_place = |original: &GroupName| ends.get(original).copied().unwrap_or(bottom);
+    clones.sort_by_key(|(original, _)| find_place(original));
+    for (original, own) in clones.into_iter().rev() {
+        let place = find_place(original);
+        gathered.splice(place..place, own);
     }
     gathered
 }

@@ -103,7 +103,8 @@ pub use places::{Place, PlaceRow, PlaceValue};
 pub use plain::{PLAIN_LOSSES, PLAIN_SCREENS, plain_text};
 pub use preferences::{OwnCommand, Preferences};
 pub use releases::answers::{
-    FileDiffLine, ListedRelease, ReleaseAnswer, ReleaseComparison, ReleaseList, ReleaseQuery, ReleasedService,
+    FileDiffLine, ListedRehearsal, ListedRelease, ReleaseAnswer, ReleaseComparison, ReleaseList,
+    ReleaseQuery, ReleasedService,
 };
 pub use settings::CockpitSettings;
 pub use update::update;

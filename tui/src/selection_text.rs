@@ -459,6 +459,11 @@ pub(crate) fn describe_fold(app: &App, fold: &ServiceFold, ctx: &CellContext<'_>
         if is_one_host(ctx.view) { String::new() } else { format!(" Services: {}.", priorities.join(", ")) };
     let mut sentences =
         vec![(format!("{healthy} of {wanted} instances are healthy.{by_priority}"), TextRole::Base)];
+    if let Some(clone) = fold.group().and_then(|group| ctx.view.find_clone(group.name.as_str())) {
+        let facts = ctx.view.list_clone_facts(clone).join("; ");
+        sentences.insert(0, (format!("{facts}."), TextRole::Base));
+        return (format!("clone {} of {}: {services}", clone.name, clone.original), sentences);
+    }
     let (title, verb) = match &fold.reason {
         FoldReason::Group(GroupEntry { name, owner: Some(owner), .. }) => {
             let ailing = fold.find_ailing_member().filter(|_| ctx.certain);

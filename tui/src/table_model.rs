@@ -267,7 +267,10 @@ impl TableModel {
     fn arrange_groups(&self, rows: Vec<TableRow>, view: &ClusterView) -> Vec<TableRow> {
         let has_trouble = !self.urgent.is_empty()
             || (view.standing.quorum
-                && view.services.values().any(|it| it.verdict.level >= Severity::Warning));
+                && view
+                    .services
+                    .values()
+                    .any(|it| it.verdict.level >= Severity::Warning && !it.spec.is_of_clone()));
         let most_open = match self.id {
             // The row of a project has its figures, and all projects should fit one screen.
             TableId::Board if view.services.values().map(Arc::as_ref).any(is_site) => MAX_OPEN_WITH_SITES,

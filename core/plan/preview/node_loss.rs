@@ -442,7 +442,8 @@ fn list_instances(
     let mut lost: Vec<_> = stopped
         .iter()
         .filter_map(|(slot, wait)| {
-            let service = end.services.get(&slot.service)?;
+            // A clone ends with its node, and nobody misses it.
+            let service = end.services.get(&slot.service).filter(|it| !it.spec.is_of_clone())?;
             let waits = plan.waiting.get(&Subject::Slot(slot.clone()));
             let standby_refusal =
                 waits.into_iter().flatten().find_map(|line| describe_standby_refusal(&line.cause));

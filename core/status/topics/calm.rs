@@ -11,7 +11,7 @@ use crate::tolerance::{describe_tolerance, is_fatal};
 /// The instances of all services.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct InstanceTotals {
-    /// The number of services that no operator has deployed.
+    /// The number of services that no operator has deployed, or that belong to a clone.
     helpers: usize,
     healthy: u64,
     wanted: u64,
@@ -20,8 +20,8 @@ pub(crate) struct InstanceTotals {
 impl InstanceTotals {
     /// Replaces the counts of one service.
     pub fn replace(&mut self, old: Option<&ServiceView>, new: Option<&ServiceView>) {
-        self.helpers += usize::from(new.is_some_and(ServiceView::is_helper));
-        self.helpers -= usize::from(old.is_some_and(ServiceView::is_helper));
+        self.helpers += usize::from(new.is_some_and(ServiceView::is_uncounted));
+        self.helpers -= usize::from(old.is_some_and(ServiceView::is_uncounted));
         let [old, new] = [old, new].map(|row| row.map(ServiceView::count_for_totals).unwrap_or_default());
         self.healthy = self.healthy + u64::from(new.healthy) - u64::from(old.healthy);
         self.wanted = self.wanted + u64::from(new.wanted) - u64::from(old.wanted);
@@ -107,8 +107,11 @@ pub(crate) fn word_safety(narrator: &Narrator<'_>) -> FittedText {
 pub(crate) fn word_verdict(narrator: &Narrator<'_>) -> StatusLines {
     let sentence = quote_text(&narrator.view.verdict.sentence);
     // A topic whose subject has left the view ends here too, and its services may be down.
-    let has_trouble =
-        narrator.view.services.values().any(|service| service.verdict.level >= Severity::Warning);
+    let has_trouble = narrator
+        .view
+        .services
+        .values()
+        .any(|it| it.verdict.level >= Severity::Warning && !it.spec.is_of_clone());
     let cost =
         if has_trouble { "Some services need attention." } else { "No service is known to be affected." };
     narrator.lines(

@@ -179,6 +179,12 @@ fn word_problem(narrator: &Narrator<'_>, problem: &Problem) -> StatusLines {
             },
             word_remedy(problem).or(read_alert()),
         ),
+        (ProblemKind::FailedProof, _) => narrator.lines(
+            "DEGRADED",
+            forms!["{sentence}.", "A backup has failed its proof."],
+            forms!["No service is stopped by that, but a restore may not work.", "A restore may not work."],
+            word_remedy(problem).or(read_alert()),
+        ),
         (ProblemKind::UnprotectedData, _) => narrator.lines(
             "DEGRADED",
             forms!["{sentence}.", "Backups or standby copies leave some data out."],

@@ -48,7 +48,7 @@ pub(crate) enum WorkTopic {
 
 fn list_running(view: &ClusterView) -> impl Iterator<Item = &OperationView> {
     let operations = view.operations.values().map(|operation| &**operation);
-    operations.filter(|operation| operation.result.is_none() && operation.parent.is_none())
+    operations.filter(|it| it.result.is_none() && it.parent.is_none() && !view.is_clone_operation(it))
 }
 
 /// True if all instances are healthy and run the newest spec. A warning then has another cause than the last rollout.
@@ -63,7 +63,10 @@ fn has_recovered(view: &ClusterView, service: &ServiceView) -> bool {
 
 /// Returns the services whose newest version has failed, each with the operation that ended in that failure.
 pub(crate) fn find_failed_rollouts(view: &ClusterView) -> BTreeMap<ServiceName, Option<OperationId>> {
-    let rollouts = view.operations.values().filter(|operation| operation.kind == OperationKindView::Rollout);
+    let rollouts = view
+        .operations
+        .values()
+        .filter(|it| it.kind == OperationKindView::Rollout && !view.is_clone_operation(it));
     // A later rollout of a service replaces an earlier one.
     let newest: BTreeMap<&str, &OperationView> = rollouts.map(|it| (it.target.as_str(), &**it)).collect();
     let mut failed = BTreeMap::new();

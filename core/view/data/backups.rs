@@ -71,6 +71,9 @@ pub struct DataBackupsView {
     /// The project whose release has to end before the next backup, because a dump would delay its migrations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_release: Option<GroupName>,
+    /// Whether the project has come up from these backups.
+    #[serde(default, skip_serializing_if = "crate::ProofView::is_empty")]
+    pub proof: crate::ProofView,
 }
 
 /// One backup.
@@ -299,6 +302,7 @@ pub(crate) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
         restore_failure: state.find_restore_failure(slot).cloned(),
         has_erased_data: state.is_erased_for_restore(slot),
         awaited_release: state.find_release_before_dump(slot).cloned(),
+        proof: super::proofs::build_proof(state, slot),
     })
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod database_versions;
 pub(crate) mod deleted;
 pub(crate) mod list;
 pub(crate) mod project_databases;
+pub(crate) mod proofs;
 pub(crate) mod rows;
 pub(crate) mod stack_volumes;
 pub(crate) mod standbys;

@@ -94,13 +94,16 @@ impl DataRowTracker {
         self.seen_moments = state.backup_moments.clone();
         changes.slots.extend(state.backup_databases.changed_keys(&self.seen_dumps).cloned());
         self.seen_dumps = state.backup_databases.clone();
-        let awaits_other_release = |slot: &SlotId| {
+        let has_other_project_facts = |slot: &SlotId| {
             let backups = self.rows.get(slot).and_then(|row| row.backups.as_ref());
-            backups.is_some_and(|it| it.awaited_release.as_ref() != state.find_release_before_dump(slot))
+            backups.is_some_and(|it| {
+                it.awaited_release.as_ref() != state.find_release_before_dump(slot)
+                    || it.proof != super::proofs::build_proof(state, slot)
+            })
         };
         changes
             .slots
-            .extend(state.stacks.keys().map(|owner| owner.first_slot()).filter(awaits_other_release));
+            .extend(state.stacks.keys().map(|owner| owner.first_slot()).filter(has_other_project_facts));
         changes.slots.extend(state.restore_requests.changed_keys(&self.seen_restores).cloned());
         self.seen_restores = state.restore_requests.clone();
         changes.slots.extend(state.restores.changed_keys(&self.seen_progress).cloned());

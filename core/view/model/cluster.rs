@@ -126,6 +126,9 @@ pub struct ClusterSummary {
     /// The databases that projects own, including those of deleted projects.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub databases: Vec<crate::OwnedDatabaseView>,
+    /// The sealed clones of projects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clones: Vec<crate::CloneView>,
     /// The groups that have a quota or windows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<GroupName, GroupRules>,

@@ -1,5 +1,6 @@
 //! The rows of a view, as plain data. Scripts rely on the field names.
 
+pub(crate) mod clones;
 pub(crate) mod cluster;
 pub(crate) mod data;
 pub(crate) mod database_versions;

@@ -7,7 +7,7 @@ use quorate_model::certificates::{CertificateState, CertificatesReport, NameCert
 use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::job::format_utc;
 use quorate_model::observation::Health;
-use quorate_model::routes::is_wildcard;
+use quorate_model::routes::{is_wildcard, list_routes};
 use quorate_state::ServiceRecord;
 use quorate_state::event::Severity;
 
@@ -57,13 +57,23 @@ fn find_absent_issuer(
     (is_needed && !is_healthy).then_some(issuer)
 }
 
+/// The name of a clone often has no DNS record, which must alarm nobody.
+fn list_clone_names(ctx: &ViewContext<'_>) -> BTreeSet<String> {
+    let services = ctx.state.project_clones.keys().flat_map(|clone| ctx.state.list_clone_services(clone));
+    services.flat_map(|service| list_routes(&service.spec.labels)).map(|route| route.host).collect()
+}
+
 /// Lists the names that need an operator, each with its worst certificate.
-fn list_troubled<'a>(reports: &[&'a CertificatesReport], lacks_issuer: bool) -> Vec<&'a NameCertificate> {
+fn list_troubled<'a>(
+    of_clones: &BTreeSet<String>,
+    reports: &[&'a CertificatesReport],
+    lacks_issuer: bool,
+) -> Vec<&'a NameCertificate> {
     let mut troubled = Vec::from_iter(reports.iter().flat_map(|report| &report.worst));
     troubled.retain(|it| it.state.is_trouble() || (lacks_issuer && it.state == CertificateState::Awaited));
     troubled.sort();
     let mut names = BTreeSet::new();
-    troubled.retain(|it| names.insert(&it.name));
+    troubled.retain(|it| !of_clones.contains(&it.name) && names.insert(&it.name));
     troubled
 }
 
@@ -82,14 +92,21 @@ pub(crate) fn list_certificate_problems(
         .as_ref()
         .map(|issuer| format!("; no host gets a certificate until {issuer} is healthy"));
     let problem = |cause| Problem::of_service(&row.name, ProblemKind::Certificate, cause);
-    let mut problems =
-        Vec::from_iter(list_troubled(&reports, clause.is_some()).into_iter().map(|certificate| {
+    let of_clones = list_clone_names(ctx);
+    let mut problems = Vec::from_iter(list_troubled(&of_clones, &reports, clause.is_some()).into_iter().map(
+        |certificate| {
             let has_expired = matches!(certificate.state, CertificateState::Expired { .. });
             problem(describe_certificate(certificate) + clause.as_deref().unwrap_or_default())
                 .with_item(&certificate.name)
                 .with_level(if has_expired { Severity::Critical } else { Severity::Warning })
-        }));
-    let unlisted = reports.iter().map(|report| report.troubled.saturating_sub(report.worst.len())).max();
+        },
+    ));
+    // The names that a report only counts may be those of clones.
+    let count_unlisted = |report: &&CertificatesReport| {
+        let hidden = of_clones.iter().filter(|name| report.worst.iter().all(|it| it.name != **name));
+        report.troubled.saturating_sub(report.worst.len() + hidden.count())
+    };
+    let unlisted = reports.iter().map(count_unlisted).max();
     problems.extend(unlisted.filter(|count| *count > 0).map(|count| {
         problem(format!("{} a new certificate", format_count(count, "more name needs", "more names need")))
     }));
@@ -106,8 +123,10 @@ pub(crate) fn add_to_explanation(
     let Some(report) = reports.first() else { return };
     let absent_issuer = find_absent_issuer(ctx, record, &reports);
     // Those in trouble are among the problems, which only a node with a quorum lists.
-    let told = if ctx.can_decide() { list_troubled(&[report], absent_issuer.is_some()).len() } else { 0 };
-    why.because.extend(describe_report(report).into_iter().skip(told));
+    let told = list_troubled(&list_clone_names(ctx), &[report], absent_issuer.is_some());
+    let is_told = |at: usize| ctx.can_decide() && report.worst.get(at).is_some_and(|it| told.contains(&it));
+    let lines = describe_report(report).into_iter().enumerate();
+    why.because.extend(lines.filter(|(at, _)| !is_told(*at)).map(|(_, line)| line));
     if let Some(issuer) = absent_issuer {
         let what = "each host copies the certificates that it lacks".to_owned();
         let condition = format!("{issuer} is healthy; see: quorate why {issuer}");

@@ -16,7 +16,9 @@ use crate::wording::phrases::{MAX_NAMED, format_ago, format_count, join_with_and
 
 fn list_running(view: &ClusterView) -> impl Iterator<Item = &OperationView> {
     let all = view.operations.values().map(AsRef::as_ref);
-    all.filter(|operation: &&OperationView| operation.result.is_none() && operation.parent.is_none())
+    all.filter(|it: &&OperationView| {
+        it.result.is_none() && it.parent.is_none() && !view.is_clone_operation(it)
+    })
 }
 
 pub(crate) fn list_stuck_operations(ctx: &ViewContext<'_>, view: &ClusterView) -> Vec<Problem> {
@@ -41,7 +43,8 @@ pub(crate) fn describe_operations(
             && stuck.iter().all(|problem| problem.subject != ProblemSubject::Operation(operation.id))
     });
     // A release stands for the rollouts that wait for their turn in it.
-    let releases = view.cluster.releases.iter().filter(|it| it.failure.is_none() && !it.waiting.is_empty());
+    let releases =
+        view.list_production_releases().filter(|it| it.failure.is_none() && !it.waiting.is_empty());
     let mut sentences: Vec<String> = releases.take(MAX_NAMED).map(|release| release.describe()).collect();
     sentences.extend(running.by_ref().take(MAX_NAMED).map(|operation| describe_operation(ctx, operation)));
     let more = running.count();

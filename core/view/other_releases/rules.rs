@@ -59,6 +59,7 @@ const ADDITIONS: &[Addition] = &[
     field(Level::V0_14, "RoutePolicy", "maintenance_page"),
     field(Level::V0_14, "FrontSpec", "trusted_proxies"),
     field(Level::V0_14, "ConfigUse", "is_inserted"),
+    field(Level::V0_14, "Volume", "part"),
     // The row of the service that is waited for names what really has to happen.
     variant(Level::V0_7, "FailoverTrigger", "relation", r#""loss""#),
     // Like the original, this is a warning that says nothing against the node's log.

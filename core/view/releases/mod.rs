@@ -4,5 +4,6 @@ pub(crate) mod follow;
 pub(crate) mod follow_stage;
 pub(crate) mod history;
 pub(crate) mod projects;
+pub(crate) mod rehearsals;
 pub(crate) mod rollouts;
 pub(crate) mod sources;

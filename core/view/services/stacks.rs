@@ -36,10 +36,18 @@ impl ServiceView {
         self.spec.stack.is_some() || self.spec.origin.address_of.is_some()
     }
 
+    /// True for a helper and for a service of a clone. Neither counts as a service of the cluster, or has an availability.
+    pub fn is_uncounted(&self) -> bool {
+        self.is_helper() || self.spec.is_of_clone()
+    }
+
     /// What the service adds to the cluster's totals. A helper counts only while it is missing, so that the cluster is not
     /// called healthy without it.
     pub fn count_for_totals(&self) -> ReplicaCounts {
         let ReplicaCounts { wanted, healthy, .. } = self.replicas;
+        if self.spec.is_of_clone() {
+            return ReplicaCounts::default();
+        }
         if self.is_helper() {
             return ReplicaCounts { wanted: wanted.saturating_sub(healthy), ..ReplicaCounts::default() };
         }
@@ -105,6 +113,7 @@ pub(crate) fn explain_project(view: &ClusterView, project: &GroupName) -> Option
     }
     let level = telling.map_or(crate::Severity::Ok, |service| service.verdict.level);
     explain_mismatches(view, &MismatchSubject { project: Some(project), service: None, level }, &mut why);
+    crate::clones::add_project_clones(view, project, &mut why);
     Some(why)
 }
 

@@ -32,6 +32,7 @@ pub(crate) fn list_cluster_problems(ctx: &ViewContext<'_>, view: &ClusterView) -
     problems.extend(list_expiring_tokens(ctx));
     problems.extend(crate::data::steps::list_step_problems(ctx.state));
     problems.extend(crate::data::project_databases::list_database_problems(ctx.state));
+    problems.extend(crate::data::proofs::list_proof_problems(ctx.state));
     problems.extend(list_notify_troubles(ctx));
     problems.extend(list_failing_receivers(ctx, view));
     problems.extend(find_host_wait(ctx.state));

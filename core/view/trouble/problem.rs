@@ -88,6 +88,8 @@ words! {
         StepMismatch = "step_mismatch",
         // Of a project whose database is missing, cannot be provided, is not backed up or keeps an old password.
         ProjectDatabase = "project_database",
+        // Of a project that has not come up from its backup.
+        FailedProof = "failed_proof",
         // Of an HTTPS front, and of a service whose section `route` a front does not carry out.
         Front = "front", Route = "route",
         // A problem of another kind has come and gone several times.

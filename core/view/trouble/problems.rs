@@ -1,6 +1,6 @@
 //! Lists the problems of a view. The verdict, the status lines, alerts, notifications, metrics and `why` are all made
 //! from this list, so none of them decides by itself whether something is wrong. Planned work is no problem,
-//! and neither is trouble that is over and leaves nothing to do.
+//! and neither is the trouble of a clone, or trouble that is over and leaves nothing to do.
 //!
 //! The list is a function of the view, so that it also serves recordings and the views of earlier releases. What takes
 //! more knowledge than a view has is put into the view by `service_problems`, `host_alerts` and `cluster_problems`.
@@ -85,11 +85,13 @@ pub(crate) fn list_problems(
         let reads_sentences = is_from_older_node && view.verdict.level == Severity::Critical;
         view.nodes.values().for_each(|node| add_node_problems(view, node, reads_sentences, &mut problems));
         problems.extend(list_backup_problems(view));
-        problems.extend(view.cluster.releases.iter().filter(|it| it.is_held()).filter_map(describe_problem));
+        problems
+            .extend(view.list_production_releases().filter(|it| it.is_held()).filter_map(describe_problem));
         services.for_each(|service| add_service_problems(service, &mut problems));
         problems.extend(jobs.filter_map(find_job_problem));
         problems.extend(view.cluster_problems.iter().cloned());
         add_open_questions(view, &mut problems);
+        problems.retain(|problem| view.find_troubled_clone(problem).is_none());
     } else {
         // Nothing else is certain but the disks and delays that may have cost the quorum.
         problems.extend(view.list_path_problems().cloned());
@@ -209,9 +211,9 @@ fn list_backup_problems(view: &ClusterView) -> impl Iterator<Item = Problem> {
 /// Lists the deploys of the last hour that failed and were rolled back. They raise no alert, because whoever deployed was
 /// told and the earlier version runs. The record of incidents and the status lines still name them.
 pub fn list_rollbacks(view: &ClusterView, services: &mut dyn Iterator<Item = &ServiceView>) -> Vec<Problem> {
-    let releases = view.cluster.releases.iter().filter(|release| !release.is_held());
+    let releases = view.list_production_releases().filter(|release| !release.is_held());
     let mut rollbacks: Vec<Problem> = releases.filter_map(describe_problem).collect();
-    let untroubled = services.filter(|service| service.verdict.level < Severity::Warning);
+    let untroubled = services.filter(|it| it.verdict.level < Severity::Warning && !it.spec.is_of_clone());
     rollbacks.extend(untroubled.filter_map(|service| find_failed_deploy(view, service)));
     rollbacks.retain(|rollback| rollback.since.is_some_and(|at| view.at.duration_since(at) < ALARM_SPAN));
     rollbacks

@@ -182,6 +182,13 @@ pub trait NodeApi: Send + Sync + 'static {
         project: quorate_model::ids::GroupName,
     ) -> BoxFuture<'_, anyhow::Result<DatabaseAccess>>;
 
+    /// Has the node of a clone request a page from one of its services. Returns the HTTP status, if there was an answer.
+    fn request_clone_page(
+        &self,
+        clone: quorate_model::ids::GroupName,
+        page: quorate_model::project_clone::pages::PageRequest,
+    ) -> BoxFuture<'_, anyhow::Result<Option<u16>>>;
+
     /// Lists the services of which the nodes report data, as far as this node has heard.
     fn list_reported_data(&self, state: &State) -> ReportedData;
 

@@ -8,13 +8,15 @@ use quorate_cockpit::command_line::with_cockpit;
 use quorate_host::local_discovery::shown_notes_file;
 use quorate_import::{Imported, ImportedConfig};
 use quorate_model::ids::GroupName;
+use quorate_model::project_clone::{find_config_owner, name_clone_config};
 use quorate_model::routes::HOST_LABEL;
 use quorate_model::spec::ServiceSpec;
 use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::ApiError;
 use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_proto::{
-    ConfigName, ConfigVersion, DeployServiceRequest, PlanResponse, PutConfigRequest, WriteOptions,
+    ConfigName, ConfigVersion, DeployCloneRequest, DeployServiceRequest, PlanResponse, PutConfigRequest,
+    WriteOptions,
 };
 use quorate_view::ClusterView;
 
@@ -115,7 +117,7 @@ fn check_config_users(
 ) -> Result<(), ApiError> {
     let groups = list_groups(imported);
     let is_related = |spec: &ServiceSpec| {
-        spec.group.as_ref().is_some_and(|group| groups.contains(group))
+        spec.group.iter().chain(&spec.origin.clone_of).any(|group| groups.contains(group))
             || imported.services.iter().any(|own| own.name == spec.name)
     };
     for config in stored.iter().filter(|it| imported.configs.iter().any(|own| own.name == it.name)) {
@@ -236,6 +238,9 @@ impl ImportedDeploy {
         }
         let unedited = files.keep_unedited(&mut imported)?;
         files.record_configs(&imported);
+        if let Some(clone) = &files.clone {
+            return Self::check_for_clone(client, imported, (**clone).clone(), flags).await;
+        }
         if !is_here && edited_node.is_none() && imported.assumes_local_node() {
             // One of the notes names the paths, and says why each of them is not shipped.
             print_notes(&notes);
@@ -335,6 +340,41 @@ impl ImportedDeploy {
         let plan = write_call!(client, ServiceServiceClient::plan_service, request)
             .map_err(|error| locate_refusal(error, &imported, &new_configs))?;
         Ok((Self { imported, plan, new_configs, kept_configs, intake, project, shown }, leftovers))
+    }
+
+    /// A clone takes nothing from this host, and stores the files under names of its own.
+    async fn check_for_clone(
+        client: &mut ApiClient,
+        mut imported: Imported,
+        request: DeployCloneRequest,
+        flags: DeployServiceRequest,
+    ) -> Result<(Self, UnlistedServices), ApiError> {
+        let missing_files = imported.refuse_missing_files();
+        if !missing_files.is_empty() {
+            return Err(ApiError::rejected(refusal_error(&missing_files).message, ""));
+        }
+        let clone: GroupName = request.name.parse()?;
+        imported.missing_folders.clear();
+        imported.rename_configs(|name| name_clone_config(&clone, name));
+        let stored = write_call!(client, ConfigServiceClient::list_configs, ConfigName::default())?.items;
+        let names = imported.configs.iter().map(|config| config.name.clone());
+        let new_configs = Vec::from_iter(names.filter(|name| stored.iter().all(|it| it.name != *name)));
+        let files = Some(DeployServiceRequest { spec: imported.text_without(&new_configs), ..flags });
+        let project = request.original.clone();
+        let plan =
+            write_call!(client, ServiceServiceClient::plan_clone, DeployCloneRequest { files, ..request })
+                .map_err(|error| locate_refusal(error, &imported, &new_configs))?;
+        let (kept_configs, intake, shown) = Default::default();
+        Ok((
+            Self { imported, plan, new_configs, kept_configs, intake, project, shown },
+            UnlistedServices::none(),
+        ))
+    }
+
+    /// False if neither a service nor one of its files would change.
+    pub(crate) async fn has_changes(&self, client: &mut ApiClient) -> Result<bool, ApiError> {
+        let is_idle = self.plan.changes.is_empty() && self.plan.actions.is_empty();
+        Ok(!is_idle || !self.list_file_changes(client).await?.is_empty())
     }
 
     pub(crate) fn imported(&self) -> &Imported {
@@ -444,12 +484,14 @@ impl ImportedDeploy {
                 request.config_versions.push(format!("{}@{}", config.name, stored.config_version));
             }
         }
+        let mut names = self.imported.configs.iter().filter_map(|config| config.name.parse().ok());
+        let is_for_clone = names.any(|name| find_config_owner(&name).is_some());
         for (kind, is_secret) in [("configurations", false), ("encrypted secrets", true)] {
             let stored = self.imported.configs.iter().filter(|config| config.is_secret == is_secret);
             let names = Vec::from_iter(
                 stored.map(|config| format!("{} from {}", config.name, shorten_path(&config.path))),
             );
-            if !names.is_empty() && self.shown.admit((kind, &names)) {
+            if !names.is_empty() && !is_for_clone && self.shown.admit((kind, &names)) {
                 print_notes(&[format!("stored as {kind}: {}", names.join(", "))]);
             }
         }

@@ -84,7 +84,7 @@ pub struct TranslationArgs {
     /// Read the files in this format instead of detecting it; cron.d has an account on each line
     #[arg(long, value_name = "FORMAT", help_heading = HEADING)]
     from: Option<FormatName>,
-    /// Name the Compose project, the group of a crontab's jobs, or the service of a unit
+    /// Name the Compose project or its clone, the group of a crontab's jobs, or the service of a unit
     #[arg(long, alias = "project-name", short_alias = 'p', help_heading = HEADING)]
     name: Option<String>,
     /// Include the services of this Compose profile; may be repeated
@@ -105,6 +105,9 @@ pub struct TranslationArgs {
     /// Run the jobs of a crontab as this account instead of yours
     #[arg(long, value_name = "ACCOUNT", help_heading = HEADING)]
     user: Option<String>,
+    /// The project as which the files are translated, if `name` was that of its clone.
+    #[arg(skip)]
+    original: Option<String>,
 }
 
 /// The files that a command was given.
@@ -128,6 +131,8 @@ pub struct ForeignFiles {
     edit: Option<Box<ProjectEdit>>,
     /// What the last translation of a Compose project has read.
     source: Option<Box<ProjectSource>>,
+    /// Set while the files are checked for a clone of their project.
+    pub(crate) clone: Option<Box<quorate_proto::DeployCloneRequest>>,
 }
 
 /// Reads standard input if it is one of the paths.
@@ -137,6 +142,12 @@ fn read_piped_input(paths: &[PathBuf]) -> Result<Option<PipedInput>, ApiError> {
 }
 
 impl TranslationArgs {
+    /// Has the files translated as those of `original`, and returns the name that was meant for its clone.
+    pub(crate) fn take_clone_name(&mut self, original: &str) -> Option<String> {
+        self.original = Some(original.to_owned());
+        self.name.take()
+    }
+
     /// Like [`Self::read_files`], but standard input may also hold an archive. The other paths then lie in that.
     pub(crate) fn read_files_or_archive(&self, paths: &[PathBuf]) -> Result<GivenFiles, ApiError> {
         match read_piped_input(paths)? {
@@ -248,10 +259,12 @@ impl TranslationArgs {
                 });
                 Ok(GivenFiles::Foreign(ForeignFiles::new(format, files, options)))
             }
-            None if *self != Self::default() => Err(ApiError::usage(
-                "this is not a Compose file, a crontab or a unit, so options such as --name do not apply",
-                "remove them, or name the file's format with --from",
-            )),
+            None if *self != (Self { original: self.original.clone(), ..Self::default() }) => {
+                Err(ApiError::usage(
+                    "this is not a Compose file, a crontab or a unit, so options such as --name do not apply",
+                    "remove them, or name the file's format with --from",
+                ))
+            }
             None if files.len() > 1 || has_service_folder => {
                 let named = files.into_iter().map(|file| (shorten_path(&file.path), file.text));
                 ServiceText::join(named).map(GivenFiles::Own)
@@ -282,7 +295,7 @@ impl TranslationArgs {
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         Ok(ImportOptions {
-            name: self.name.clone(),
+            name: self.original.clone().or_else(|| self.name.clone()),
             profiles: self.profile.clone(),
             env_files: self.env_file.iter().map(|path| make_absolute(path)).collect::<Result<_, _>>()?,
             variables: variables.collect(),
@@ -318,6 +331,7 @@ impl ForeignFiles {
             key: None,
             edit: None,
             source: None,
+            clone: None,
         }
     }
 

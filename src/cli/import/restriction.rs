@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_import::{DeployRestriction, Imported};
+use quorate_model::spec::ServiceSpec;
 use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::ApiError;
 use quorate_proto::{ConfigName, PutConfigRequest};
@@ -71,8 +72,12 @@ impl ProjectKey {
             Err(_) if archive.is_none() => BTreeSet::new(),
             Err(error) => return Err(ApiError::from_error(&error)),
         };
+        let is_of_own_clone =
+            |spec: &ServiceSpec| spec.origin.clone_of.as_ref().is_some_and(|it| it.as_str() == self.project);
         let own = BTreeSet::from_iter(
-            view.list_specs().filter(|spec| facts.includes(spec)).map(|spec| spec.name.to_string()),
+            view.list_specs()
+                .filter(|spec| facts.includes(spec) || is_of_own_clone(spec))
+                .map(|spec| spec.name.to_string()),
         );
         let configs = write_call!(client, ConfigServiceClient::list_configs, ConfigName::default())?.items;
         // The list leaves out the stored files of projects.

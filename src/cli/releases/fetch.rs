@@ -51,6 +51,6 @@ pub(super) fn find_newest_number(list: &ListReleasesResponse) -> u64 {
 }
 
 /// A leader change is no reason to give a wait up before its deadline.
-pub(super) fn is_passing(error: &ApiError) -> bool {
+pub(crate) fn is_passing(error: &ApiError) -> bool {
     matches!(error.code, ErrorCode::NoQuorum | ErrorCode::Unreachable)
 }

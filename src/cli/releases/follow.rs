@@ -109,6 +109,9 @@ impl ReleaseFollower<'_> {
         // The view comes first, so that it shows nothing of a later release which the list does not have.
         let view =
             fetch_selection(client, false, ViewSelection::of_services(&self.begun.services)).await?.view;
+        if let Some(failure) = crate::clones::explain_missing_data(&view, project) {
+            return Ok(failure);
+        }
         let list = fetch_releases(client, project).await?;
         let Some(release) = list.items.iter().find(|release| release.number == number) else {
             return Err(ApiError::new(

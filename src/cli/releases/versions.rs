@@ -1,6 +1,8 @@
 //! `quorate versions` for a project: lists, compares and prints its releases.
 
-use quorate_cockpit::change_words::{change_lines, name_fate, name_state, summarize_release, word_changes};
+use quorate_cockpit::change_words::{
+    change_lines, describe_rehearsal, name_fate, name_state, summarize_release, word_changes,
+};
 use quorate_model::event_kinds::DeployCause;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{FieldChange, ListReleasesRequest, ListReleasesResponse, ProjectRelease};
@@ -56,10 +58,12 @@ pub(crate) async fn show_releases(
     } else {
         let items = Vec::from_iter(list.items.iter().map(|release| {
             let running = owner.filter(|_| release.number == list.current);
-            release_json(release, running.map_or(0, |owner| owner.instances))
+            let item = release_json(release, running.map_or(0, |owner| owner.instances));
+            add_rehearsal(item, &list, release.number)
         }));
         let current = (list.current > 0).then_some(list.current);
-        (format_releases(&list), json!({"revision": list.revision, "current": current, "items": items}))
+        let answer = json!({"revision": list.revision, "current": current, "items": items});
+        (format_releases(&list), add_rehearsal(answer, &list, 0))
     };
     if client.output == OutputFormat::Json {
         print_json(&json)?;
@@ -88,6 +92,30 @@ fn release_json(release: &ProjectRelease, instances: usize) -> Value {
         "later_changes": Vec::from_iter(release.later_changes.iter().map(change_json)),
         "may_include_later_changes": release.may_include_later_changes,
     })
+}
+
+fn add_rehearsal(mut object: Value, list: &ListReleasesResponse, release: u64) -> Value {
+    if let Some(it) = list.rehearsals.iter().find(|rehearsal| rehearsal.release == release) {
+        object["rehearsal"] = json!({
+            "at": it.at_ms, "took_ms": it.took_ms, "is_running": it.is_running, "has_warnings": it.has_warnings,
+            "findings": it.findings, "failure": it.failure,
+        });
+    }
+    object
+}
+
+/// Only the newest rehearsal has its findings listed, since they would bury the table otherwise.
+fn format_rehearsals(list: &ListReleasesResponse) -> String {
+    let mut lines = Vec::new();
+    for (position, rehearsal) in list.rehearsals.iter().enumerate() {
+        let subject = match rehearsal.release {
+            0 => format!("the rehearsal of {}", format_time(rehearsal.at_ms)),
+            number => format!("release {number}: its rehearsal"),
+        };
+        lines.push(format!("{subject} {}\n", describe_rehearsal(rehearsal)));
+        lines.extend(rehearsal.findings.iter().filter(|_| position == 0).map(|line| format!("  {line}\n")));
+    }
+    lines.concat()
 }
 
 fn summarize_changes(project: &str, changes: &[FieldChange]) -> String {
@@ -122,6 +150,7 @@ fn format_releases(list: &ListReleasesResponse) -> String {
     if let Some(step) = list.candidate.as_ref().and_then(|it| it.running_step.as_ref()) {
         notes.push_str(&format!("the step {step} is running\n"));
     }
+    notes.push_str(&format_rehearsals(list));
     table.render("no release is recorded yet; the next deploy that changes the project records one") + &notes
 }
 

@@ -115,6 +115,7 @@ impl Step {
             Self::RemoveNames => {
                 tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
                     let removed = quorate_names::remove_traces().await;
+                    let removed = quorate_names::remove_unused_seals().await.and(removed);
                     quorate_names::remove_private_table().await.and(removed)
                 })
             }

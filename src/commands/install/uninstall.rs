@@ -57,7 +57,7 @@ pub(crate) fn uninstall_node(named_dir: PathBuf, global: &GlobalArgs) -> Result<
         );
         ApiError::failed(format!("some of the node's services may keep running: {error:#}"), remedy)
     })?;
-    if quorate_names::has_traces() || quorate_names::has_private_table() {
+    if quorate_names::has_traces() || quorate_names::has_private_table() || quorate_names::has_unused_seal() {
         carry_out(&[Step::RemoveNames], global)?;
     }
     print(&describe_data(&layout))?;

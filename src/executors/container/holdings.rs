@@ -83,7 +83,8 @@ impl EngineHoldings for ContainerShared {
         users: &'a [(SlotId, &'a ServiceSpec)],
     ) -> BoxFuture<'a, BTreeMap<SlotId, String>> {
         let mut wanted = BTreeMap::<String, Vec<SlotId>>::new();
-        for (slot, spec) in users {
+        // A clone never fails over, and its network may only be made behind the seal.
+        for (slot, spec) in users.iter().filter(|(_, spec)| !spec.is_of_clone()) {
             if let Some(name) = name_group_network(owner, spec) {
                 wanted.entry(name).or_default().push(slot.clone());
             }
@@ -96,7 +97,7 @@ impl EngineHoldings for ContainerShared {
             self.sweeper.spawn_if_due(reached.clone(), owner);
             for (name, slots) in wanted {
                 let outcome = if is_reserved {
-                    ensure_network(&reached, owner, name).await
+                    ensure_network(&reached, owner, name, None).await
                 } else {
                     Err("its network was given up for a container that could not get one".to_owned())
                 };

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use crate::container::engine_access::ReachableEngine;
 use crate::container::inspect::InspectedState;
 use crate::container::raw_api::{RawApiError, escape_query, get_json};
+use crate::container::sealed_network::name_sealed_prefix;
 
 /// Lists the names of services that the container's own `extra_hosts` set.
 const OVERRIDES_LABEL: &str = "quorate.overridden-names";
@@ -87,10 +88,13 @@ pub(super) async fn inspect_network(
     let overridden = found.config.labels.unwrap_or_default().remove(OVERRIDES_LABEL).unwrap_or_default();
     // If a service mounts a file at /etc/hosts, Docker names that file in place of its own.
     let is_of_engine = found.hosts_path.iter().any(|part| part == found.id.as_str());
+    // The names of the cluster would hide those under which the containers of a clone find one another.
+    let takes_names =
+        |network: &String| network != "none" && !network.starts_with(&name_sealed_prefix(owner));
     Ok(Some(ContainerNetwork {
         pid: found.state.pid,
         address: networks.values().find_map(|network| network.address.parse().ok()),
-        hosts_file: (is_of_engine && !networks.contains_key("none")).then_some(found.hosts_path),
+        hosts_file: (is_of_engine && networks.keys().all(takes_names)).then_some(found.hosts_path),
         overridden_names: overridden.split_whitespace().map(str::to_owned).collect(),
     }))
 }

@@ -33,10 +33,12 @@ mod preflight;
 mod pull;
 mod raw_api;
 mod saved_image;
+mod sealed_network;
 mod selinux;
 mod state;
 mod usage;
 mod volume_fill;
+mod volume_parts;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -187,6 +189,7 @@ impl ContainerShared {
     ) -> Result<(), String> {
         let reached = self.reachable_engine().await?;
         let spec = self.container_workload(start)?;
+        sealed_network::check_sealable(&reached, &start.spec, spec)?;
         preflight::check_host_resources(&reached, spec).await?;
         preflight::check_external_volumes(&reached, spec, start.spec.container_options()).await?;
         let Some(image) = WantedImage::of_service(&start.spec) else { return Ok(()) };
@@ -257,20 +260,28 @@ impl ContainerShared {
     ) -> Result<Option<u32>, String> {
         let reached = self.reachable_engine().await?;
         let spec = &self.locate_workload(&reached, start).await?;
+        sealed_network::check_sealable(&reached, &start.spec, spec)?;
+        let seal = start.spec.run.seal.as_ref();
         let run = RunId::of_start(start);
         let name = run_name(&environment.owner, &run);
         let of_image = image_volumes::list_image_volumes(&reached, &start.spec, spec).await?;
         let volumes = volumes::open_volumes(&reached, start, &of_image, environment).await?;
         let _no_sweep = self.sweeper.postpone().await;
         if let Some(network) = networks::name_group_network(&environment.owner, &start.spec) {
-            networks::ensure_network(&reached, &environment.owner, network)
+            networks::ensure_network(&reached, &environment.owner, network.clone(), seal)
                 .await
                 .inspect_err(|_| self.sweeper.give_up_reserved())?;
+            if let Some(seal) = seal {
+                sealed_network::check_bridge(&reached, &network, seal).await?;
+            }
         }
         let options =
             CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
         let body = create_request::build_create_body(&reached, start, spec, environment, &volumes);
-        let body = host_names::add_host_names(body, &lock(&self.host_names), reached.rootless.is_some());
+        let body = match seal {
+            Some(_) => sealed_network::confine_container(body),
+            None => host_names::add_host_names(body, &lock(&self.host_names), reached.rootless.is_some()),
+        };
         match reached.docker.create_container(Some(options), body).await {
             Ok(created) => {
                 if !created.warnings.is_empty() {
@@ -299,7 +310,10 @@ impl ContainerShared {
         }
         let found = inspect::inspect_container(&reached, &name).await.map_err(RawApiError::into_message)?;
         match found.state.run_stage() {
-            Some(EngineRunStage::Running(pid) | EngineRunStage::AwaitingRelease(pid)) => Ok(Some(pid)),
+            Some(EngineRunStage::Running(pid) | EngineRunStage::AwaitingRelease(pid)) => {
+                volumes.iter().try_for_each(|folder| folder.check_mounted_part(pid))?;
+                Ok(Some(pid))
+            }
             Some(EngineRunStage::Exited(_)) => Ok(None),
             Some(EngineRunStage::Created) | None => {
                 Err(found.state.start_error().unwrap_or("it was started and does not run").to_owned())

@@ -5,17 +5,18 @@
 
 use bollard::models::{EndpointSettings, NetworkCreateRequest, NetworkingConfig};
 use quorate_host::layout::run_name_prefix;
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{SealedNetwork, ServiceSpec};
 use serde::de::IgnoredAny;
 
 use crate::container::engine_access::ReachableEngine;
 use crate::container::errors::describe_error;
 use crate::container::labels::OWNER_LABEL;
 use crate::container::raw_api::{RawApiError, escape_query, get_json};
+use crate::container::sealed_network::{name_sealed_prefix, seal_request};
 
 /// The engine's name for the network of the service's group, if the service joins it.
 pub(super) fn name_group_network(owner: &str, spec: &ServiceSpec) -> Option<String> {
-    let prefix = run_name_prefix(owner);
+    let prefix = if spec.is_of_clone() { name_sealed_prefix(owner) } else { run_name_prefix(owner) };
     spec.container_options().joins_group.then(|| match spec.network_group() {
         Some(group) => format!("{prefix}{group}"),
         // A rollback, or a cell, can leave a service without a group. No group's name begins with a dot.
@@ -54,6 +55,7 @@ pub(super) async fn ensure_network(
     engine: &ReachableEngine,
     owner: &str,
     name: String,
+    seal: Option<&SealedNetwork>,
 ) -> Result<(), String> {
     // Docker before version 25 would create a second network of the same name, and then refuse that name as ambiguous.
     // So creations take turns, and each runs to its end even if its start is cancelled.
@@ -69,6 +71,10 @@ pub(super) async fn ensure_network(
         driver: Some("bridge".to_owned()),
         labels: Some([(OWNER_LABEL.to_owned(), owner.to_owned())].into()),
         ..NetworkCreateRequest::default()
+    };
+    let request = match seal {
+        Some(seal) => seal_request(engine, seal, request).await?,
+        None => request,
     };
     let docker = engine.docker.clone();
     let creation = tokio::spawn(async move {

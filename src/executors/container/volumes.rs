@@ -26,6 +26,7 @@ use crate::container::engine_access::ReachableEngine;
 use crate::container::inspect::list_containers;
 use crate::container::labels::{SLOT_LABEL, VOLUMES_LABEL};
 use crate::container::state::prepare_state_folder;
+use crate::container::volume_parts::VolumePart;
 
 /// A volume whose folder exists.
 pub(super) struct VolumeFolder<'a> {
@@ -39,12 +40,26 @@ pub(super) struct VolumeFolder<'a> {
     pub(super) state_path: PathBuf,
     /// The file beside the volume that says that this service has begun a fill and has not run since.
     pub(super) fill_mark: String,
+    /// Set if only a part of the volume is mounted.
+    part: Option<VolumePart>,
 }
 
 impl VolumeFolder<'_> {
     pub(super) fn to_mount(&self) -> Option<Mount> {
-        let source = self.state_path.join(&self.name).display().to_string();
+        let mut source = self.state_path.join(&self.name);
+        source.extend(&self.volume.part);
+        let source = source.display().to_string();
         Some(Mount { source, target: self.volume.target.clone()?, read_only: self.volume.read_only })
+    }
+
+    /// Fails if the engine has mounted something else than the part that was checked. `pid` is the container's.
+    pub(super) fn check_mounted_part(&self, pid: u32) -> Result<(), String> {
+        match self.part.as_ref().zip(self.volume.target.as_deref()) {
+            Some((part, target)) if part.is_displaced(pid, target) => {
+                Err(format!("spec.volumes: what belongs at {target} was replaced during the start"))
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -119,7 +134,9 @@ async fn open_volume<'a>(
         state.remove_all(&fill_mark)?;
     }
     let is_own = volume.from.as_ref() == spec.stack_owner();
-    Ok(VolumeFolder { volume, name, is_own, state, state_path, fill_mark })
+    let open_part = |part| VolumePart::open(state.open_folder(&name)?, part);
+    let part = volume.part.as_deref().map(open_part).transpose()?;
+    Ok(VolumeFolder { volume, name, is_own, state, state_path, fill_mark, part })
 }
 
 /// Names the volume's folder. In a stack, fails if the container would start without the data that this path had.

@@ -28,6 +28,7 @@ pub(super) mod reach_state;
 pub(super) mod receivers;
 pub(super) mod replica;
 pub(super) mod replicated_state;
+pub(super) mod seal_board;
 pub(crate) mod standby_work;
 pub(super) mod state_folders;
 pub(super) mod supply_board;
@@ -47,6 +48,7 @@ use quorate_host::system::boot_now;
 use quorate_model::ids::{NodeId, RaftId, ServiceName};
 use quorate_model::lease::LeaseAnswer;
 use quorate_model::observation::{NodeReport, Observed, RaftObserved};
+use quorate_model::project_clone::findings::FindingsByClone;
 use quorate_model::units::BootMs;
 use quorate_raft::RaftRole;
 use quorate_state::State;
@@ -76,11 +78,14 @@ pub(super) struct NodeContext {
     pub(super) leadership: Leadership,
     pub(super) views: Views,
     pub(super) names: names::NameBoard,
+    pub(super) seal: seal_board::SealBoard,
     pub(super) peers: Peers,
     pub(super) wakeups: Wakeups,
     pub(super) disks: disks::Disks,
     pub(super) span_exporter: Option<SpanExporter>,
     pub(super) node_reports: Mutex<NodeReports>,
+    /// What this node has found out about the clones that it runs.
+    pub(super) clone_findings: Mutex<FindingsByClone>,
     pub(super) local_work: LocalWork,
     pub(super) assets: Arc<NodeAssets>,
 }
@@ -210,6 +215,7 @@ impl NodeContext {
                 .or_else(|| lock(&self.names.fault).clone()),
             network_health: self.names.owns_host.then(|| lock(&self.names.health).clone().into()),
             probes: Some(lock(&self.peers.probes).clone()),
+            clones: Arc::new(lock(&self.clone_findings).clone()),
             ..local
         }
     }

@@ -25,7 +25,7 @@ use quorate_view::effect_span;
 use crate::context::NodeContext;
 use crate::context::local_work::GuardRenewal;
 use crate::data::{deleted_data, live_migration, move_target, prepare_data, state_transfer};
-use crate::network::{port_closing, private_ports};
+use crate::network::{port_closing, private_ports, seal};
 use quorate_identity::data_dir;
 
 /// The delay before a failed effect may be tried again.
@@ -133,6 +133,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             crate::data::copy_count::check_start(context, &start).await?;
             port_closing::close_ports(context).await;
             context.names.await_update().await;
+            let sealed = seal::prepare_seal(context, &start.spec).await;
             let state_from = start.state_from;
             let Some((start, _turn)) = super::assets::prepare_start(context, start).await else {
                 return Ok(());
@@ -140,6 +141,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             let start = private_ports::bind_private_ports(context, start);
             let start = member_hosts::add_to_start(&context.applied_state(), context.node_id(), start);
             let start = add_release_variables(&context.applied_state(), start);
+            let start = seal::add_to_start(context, sealed, start);
             crate::release_trials::watch_data(context, &start).await;
             let started = instances()?.start_instance(start).await;
             if let (Some(operation), Ok(())) = (state_from, &started) {

@@ -5,5 +5,6 @@ pub(super) mod address_watch;
 pub(super) mod names;
 pub(super) mod port_closing;
 pub(super) mod private_ports;
+pub(super) mod seal;
 pub(super) mod service_watch;
 mod takeover_watch;

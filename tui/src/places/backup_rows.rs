@@ -27,7 +27,7 @@ pub(crate) fn name_backup_unit<'a>(view: &ClusterView, data: &'a DataView) -> &'
 /// Lists the data, those that need attention first, and then the cluster's state.
 pub(super) fn build_backup_rows(view: &ClusterView) -> Vec<PlaceRow> {
     let mut rows = Vec::new();
-    for name in view.services.keys().chain(view.jobs.keys()) {
+    for name in view.list_specs().filter(|spec| !spec.is_of_clone()).map(|spec| &spec.name) {
         let items = view.list_data_of(name);
         let units = list_backup_units(view, name);
         if units.is_empty() && !items.is_empty() {
@@ -95,9 +95,11 @@ fn build_data_row(
         backups.describe_problem(view.at).map(|problem| format!("the backup {problem}")),
         describe_work(backups).or_else(|| backups.explain_failed_restore(name)),
         missing,
+        backups.proof.describe(view.at),
         items.iter().find_map(|item| describe_database(item)),
     ];
-    let short_note = short_note.filter(|_| notes[..3].iter().flatten().count() == 1);
+    let short_note =
+        short_note.filter(|_| notes[..3].iter().flatten().count() == 1 && !backups.proof.has_failed());
     let cells = BackupCells {
         name: name.to_owned(),
         newest: backups.backups.iter().find(|backup| backup.other_cluster.is_none()).map(|backup| backup.at),
@@ -106,7 +108,7 @@ fn build_data_row(
         note: Vec::from_iter(notes.into_iter().flatten()).join("; "),
     };
     PlaceRow { short_note, ..cells.into_row(view.at) }
-        .warn_if(gap.is_some() || backups.describe_trouble(view.at).is_some())
+        .warn_if(gap.is_some() || backups.describe_trouble(view.at).is_some() || backups.proof.has_failed())
 }
 
 /// Returns `None` unless this is a project's database that a backup has.

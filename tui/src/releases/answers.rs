@@ -34,6 +34,19 @@ pub struct ReleaseList {
     pub awaits_backup: bool,
     /// The service whose new version may have changed data, which keeps a failed release from going back by itself.
     pub irreversible: Option<String>,
+    pub rehearsals: Vec<ListedRehearsal>,
+}
+
+#[derive(Debug, Clone)]
+pub struct ListedRehearsal {
+    /// The release that has followed it.
+    pub release: Option<u64>,
+    pub is_running: bool,
+    pub has_failed: bool,
+    pub has_warnings: bool,
+    /// Such as `passed in 41 s`.
+    pub outcome: String,
+    pub findings: Vec<String>,
 }
 
 #[derive(Debug, Clone)]

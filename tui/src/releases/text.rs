@@ -8,7 +8,7 @@ use quorate_state::ReleaseFate;
 use quorate_view::ClusterView;
 use ratatui::text::{Line, Span};
 
-use super::answers::{FileDiffLine, ListedRelease, ReleaseList};
+use super::answers::{FileDiffLine, ListedRehearsal, ListedRelease, ReleaseList};
 use super::stages::{StageRow, StageStanding, list_stages};
 use super::state::ReleaseBrowser;
 use crate::app::App;
@@ -25,7 +25,7 @@ pub(crate) fn wrap_lines(app: &App, text: &str, role: TextRole, width: usize) ->
     parts.into_iter().map(|part| Line::from(span(app, part, role))).collect()
 }
 
-/// Returns how far the selected release has come. That is nothing for one that was done.
+/// Returns how far the selected release has come. Of one that was done, only the rehearsal remains.
 pub(crate) fn progress_lines(
     app: &App,
     browser: &ReleaseBrowser,
@@ -48,9 +48,33 @@ pub(crate) fn progress_lines(
     if release.fate == Some(ReleaseFate::Held) {
         lines.extend(choice_lines(app, list, release, width));
     }
+    // A rehearsal that no release has followed is newer than all of them.
+    let unreleased = list.rehearsals.iter().filter(|it| it.release.is_none() && browser.cursor_row() == 0);
+    let own = list.rehearsals.iter().filter(|it| it.release == Some(release.number));
+    lines.extend(unreleased.chain(own).flat_map(|rehearsal| rehearsal_lines(app, rehearsal, width)));
     let stages = list_stages(list, release, view);
     let name_width = stages.iter().map(|stage| stage.name.len()).max().unwrap_or(0);
     lines.extend(stages.iter().map(|stage| stage_line(app, stage, name_width)));
+    lines
+}
+
+/// The first stage of a release, with its findings below it.
+fn rehearsal_lines(app: &App, rehearsal: &ListedRehearsal, width: usize) -> Vec<Line<'static>> {
+    let glyphs = app.theme.glyphs;
+    let (glyph, role) = match rehearsal {
+        ListedRehearsal { is_running: true, .. } => (glyphs.arrow, TextRole::Notice),
+        ListedRehearsal { has_failed: true, .. } => (glyphs.critical, TextRole::Critical),
+        ListedRehearsal { has_warnings: true, .. } => (glyphs.warning, TextRole::Warning),
+        ListedRehearsal { .. } => (glyphs.ok, TextRole::Ok),
+    };
+    let name = if rehearsal.release.is_some() { "rehearsal" } else { "rehearsal of the next release" };
+    let mut lines = wrap_lines(app, &format!("{glyph} {name} {}", rehearsal.outcome), role, width);
+    for finding in &rehearsal.findings {
+        for mut line in wrap_lines(app, finding, TextRole::Base, width.saturating_sub(2)) {
+            line.spans.insert(0, span(app, "  ", TextRole::Base));
+            lines.push(line);
+        }
+    }
     lines
 }
 

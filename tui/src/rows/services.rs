@@ -122,7 +122,11 @@ pub(crate) fn fold_cell(fold: &ServiceFold, column: usize, ctx: &CellContext<'_>
 }
 
 fn group_cell(fold: &ServiceFold, group: &GroupEntry, column: usize, ctx: &CellContext<'_>) -> Cell {
-    match (COLUMNS[column].header.title, &group.owner) {
+    let title = COLUMNS[column].header.title;
+    if let Some(clone) = ctx.view.find_clone(group.name.as_str()).filter(|_| title == "WHY") {
+        return Cell::plain(clone.summarize(ctx.view.at));
+    }
+    match (title, &group.owner) {
         ("STATE", _) => state_cell(&group.telling, ctx),
         ("SERVICE", _) => Cell::new(group.name.to_string(), TextRole::Accent),
         ("PRIORITY", _) => priority_cell(fold.highest_priority()),

@@ -321,6 +321,17 @@ impl BoardGrid<'_> {
         Some((format::clean(word), level_role(level.max(Severity::Notice))))
     }
 
+    /// Such as `clone 2d`, with the time until it expires.
+    fn mark_clone(&self, group: &GroupEntry) -> Option<(String, TextRole)> {
+        let view = self.ctx.view;
+        let left = match view.find_clone(group.name.as_str())?.expires.duration_since(view.at).0 / 60_000 {
+            minutes @ ..60 => format!("{minutes}m"),
+            minutes @ 60..2_880 => format!("{}h", minutes / 60),
+            minutes => format!("{}d", minutes / 1_440),
+        };
+        Some((format!("clone {left}"), TextRole::Notice))
+    }
+
     fn draw_trouble(
         &self,
         canvas: &mut Canvas<'_>,
@@ -368,7 +379,8 @@ impl BoardGrid<'_> {
                 .owner
                 .as_ref()
                 .filter(|owner| owner.verdict.level > Severity::Ok)
-                .and_then(|owner| self.word_state(owner)),
+                .and_then(|owner| self.word_state(owner))
+                .or_else(|| self.mark_clone(group)),
         };
         let name = self.draw_title(canvas, row, place.0, title);
         if is_current && (group.owner.is_none() || board.cursor_column().is_none()) {

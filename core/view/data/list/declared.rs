@@ -18,7 +18,8 @@ const MOVE_OR_SHARE: &str =
 const EXCLUDE: &str = "to go without a backup, list it in backup.exclude under x-quorate";
 
 pub(crate) fn list_declared_data(state: &State, service: &ServiceRecord) -> Vec<DeclaredData> {
-    if service.deleting {
+    // The data of a clone are meant to be thrown away, so they lack no protection.
+    if service.deleting || service.spec.is_of_clone() {
         return Vec::new();
     }
     let mut all = match service.spec.stack {

@@ -59,7 +59,8 @@ impl OutsideNeed {
 impl ClusterView {
     pub fn list_outside_needs(&self) -> Vec<OutsideNeed> {
         let repository = self.cluster.backup_repository.as_ref().map(|own| own.repository.as_str());
-        group_outside_needs(self.list_specs(), repository, &|spec, path| is_in_backups(self, spec, path))
+        let specs = self.list_specs().filter(|spec| !spec.is_of_clone());
+        group_outside_needs(specs, repository, &|spec, path| is_in_backups(self, spec, path))
     }
 }
 

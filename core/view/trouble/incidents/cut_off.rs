@@ -59,7 +59,7 @@ impl CutOffRecord {
         let own = view.services.values().filter(|it| {
             it.nodes.contains(&view.me)
                 && (it.primary.is_none() || it.replicas.wanted == 1)
-                && !it.is_helper()
+                && !it.is_uncounted()
         });
         for service in own.take(MAX_ENTRIES) {
             // On its return, a node reads that it was lost before it rejoins.

@@ -36,7 +36,7 @@ pub(super) fn record_bursts(
         .filter(|episode| view.at.duration_since(episode.span.until) <= FAILURES_KEPT)
         .collect();
     let mut bursts = Vec::new();
-    for service in view.services.values() {
+    for service in view.services.values().filter(|service| !service.spec.is_of_clone()) {
         let Some(traffic) = &service.traffic else { continue };
         let subject = ProblemSubject::Service(service.name.clone());
         // A node without a quorum records no problems of services, but only it knows what its own front answers.

@@ -33,7 +33,7 @@ fn is_front(service: &ServiceView) -> bool {
 /// Lists the services that visitors reach through a front, each with those that it depends on.
 pub(super) fn list_routed(view: &ClusterView) -> BTreeMap<ServiceName, Vec<ServiceName>> {
     let has_front = view.services.values().any(|service| is_front(service));
-    let routed = view.services.values().filter(|service| has_front && has_routes(service));
+    let routed = view.services.values().filter(|it| has_front && has_routes(it) && !it.spec.is_of_clone());
     routed.map(|service| (service.name.clone(), list_related(view, service))).collect()
 }
 

@@ -204,7 +204,7 @@ impl TroubleRecord {
 
     fn has_run(&self, service: &ServiceView) -> bool {
         self.services.contains_key(&service.name)
-            || (self.services.len() == MAX_SERVICES && !service.is_helper())
+            || (self.services.len() == MAX_SERVICES && !service.is_uncounted())
     }
 
     fn list_started<'a>(&self, view: &'a ClusterView) -> Vec<&'a ServiceView> {
@@ -443,7 +443,7 @@ impl TroubleRecord {
             (row.replicas.healthy > 0 && !is_down(view, row)) || (is_old(row) && self.observed.is_empty())
         };
         let has_run = |row: &ServiceView| {
-            !row.is_helper() && (self.services.contains_key(&row.name) || has_started(row))
+            !row.is_uncounted() && (self.services.contains_key(&row.name) || has_started(row))
         };
         let names =
             || view.services.values().filter(|row| has_run(row)).map(|row| &row.name).take(MAX_SERVICES);

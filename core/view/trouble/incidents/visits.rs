@@ -68,7 +68,7 @@ impl VisitRecord {
     /// Adds the streaks around trouble. Returns true if the record has changed.
     pub fn add_view(&mut self, view: &ClusterView, episodes: &[Episode], blackouts: &[TimeSpan]) -> bool {
         let mut has_changed = false;
-        for service in view.services.values() {
+        for service in view.services.values().filter(|service| !service.spec.is_of_clone()) {
             let Some(traffic) = &service.traffic else { continue };
             let mut troubles = list_suspected(episodes, &service.name);
             troubles.extend_from_slice(blackouts);

@@ -81,7 +81,7 @@ pub(crate) fn outage_topic(name: &ServiceName) -> AlertTopic {
 }
 
 pub(crate) fn should_serve(service: &ServiceView) -> bool {
-    service.replicas.wanted > 0 && !service.stopped && !service.deleting && !service.is_helper()
+    service.replicas.wanted > 0 && !service.stopped && !service.deleting && !service.is_uncounted()
 }
 
 pub(super) fn choose_aspect(kind: &ProblemKind) -> AlertAspect {
