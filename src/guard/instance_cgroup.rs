@@ -110,15 +110,6 @@ impl InstanceCgroup {
         }
     }
 
-    /// Leaves the group only the processor time that no other instance wants. Where that fails, it keeps an equal share.
-    pub fn set_lowest_weight(&self) {
-        let _ = match self.controllers.get(&CgroupController::Cpu) {
-            Some(CgroupTree::V2(folder)) => write_limit(folder, "cpu.weight", "1"),
-            Some(CgroupTree::V1(folder)) => write_limit(folder, "cpu.shares", "2"),
-            None => Ok(()),
-        };
-    }
-
     /// Limits I/O on the data directory's disk only. The node does not know which other disks an instance uses.
     fn set_io_limits(&self, limits: &ResourceLimits) -> io::Result<()> {
         let Some(disk) = &self.disk else { return Ok(()) };

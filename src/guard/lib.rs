@@ -39,6 +39,7 @@ mod cgroup_trees;
 mod client;
 mod connection;
 mod cpu_counter;
+mod cpu_weight;
 pub mod data_modes;
 mod exit_watch;
 mod freezes;
