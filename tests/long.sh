@@ -183,7 +183,7 @@ run_form() { # ARGUMENT..
       export QUORATE_ROWS=guides${size:+,$size}
       [[ ${size:-upgrade} != *upgrade* ]] || find_release last
       ;;
-    "site front") export QUORATE_ROWS="$*" ;;
+    "site front" | "site clones") export QUORATE_ROWS="$*" ;;
     stack-edits) QUORATE_CASES=$((size * 100)) run_tests cluster::stack_edits:: ordinary ;;
     old-stacks) find_release keepers ;;
     elections | requests) [ -n "${QUORATE_TESTS:-}" ] || build system >/dev/null ;; # Only a whole build makes the examples.

@@ -8,6 +8,7 @@
 mod alerts;
 mod availability;
 mod by_hand;
+mod clones;
 mod database;
 mod front;
 mod honesty;

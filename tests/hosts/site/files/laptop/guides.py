@@ -11,7 +11,7 @@ from reader import Reader
 from transcript import agrees, rewrite
 
 # Each of these continues on the cluster that the one before it has left.
-STORY = ("start", "compose", "ship", "https", "database", "backups", "notifications", "grow", "dead-host")
+STORY = ("start", "compose", "ship", "https", "database", "backups", "clones", "notifications", "grow", "dead-host")
 GUIDES = (*STORY, "upgrade")
 
 

@@ -146,6 +146,10 @@ def await_www(reader: Reader) -> None:
     await_true("www has its certificate", lambda: reader.laptop.run("curl -sSI https://www.wiki.example/"))
 
 
+def await_preview(reader: Reader) -> None:
+    await_true("the clone has its certificate", lambda: reader.laptop.run("curl -sSI https://shop-pr12.shop.example/"))
+
+
 def await_database(reader: Reader) -> None:
     await_true("the database is up", lambda: reader.owner.quorate("exec db -- psql -c 'select 1'"))
 

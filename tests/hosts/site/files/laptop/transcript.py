@@ -7,6 +7,7 @@ OMITTED = "..."
 TOKEN = r"\bq[12]/\S{20,}"
 MASKS = {
     TOKEN: "TOKEN",
+    r"(?<=, password )\S+": "PASSWORD",
     r"\d{4}-\d\d-\d\d[T ][\d:]{8}Z|(?<= )\d+:\d\d\b": "TIME",
     # A backup that took more than two seconds is named by its start and its end.
     "TIME to TIME": "TIME",

@@ -13,6 +13,7 @@ import sys
 import threading
 import time
 
+import cloning  # noqa: F401 (It adds its steps to the deck.)
 import visitors  # noqa: F401 (It adds its steps to the deck.)
 from accounts import compare_downtime
 from checks import CHECKS

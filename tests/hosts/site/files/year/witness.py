@@ -84,6 +84,14 @@ def read_proc(pid, name):
         return b""
 
 
+def may_be_of_clone(pid):
+    """A clone runs the programs of its original on other data. PostgreSQL overwrites its variables, but works in its folder."""
+    try:
+        return "-clone-db" in os.readlink(f"/proc/{pid}/cwd") or b"QUORATE_CLONE=" in read_proc(pid, "environ")
+    except OSError:
+        return True
+
+
 def list_processes():
     """Lists the oldest process of each instance, from this machine's own table. Its children share its control group."""
     groups = defaultdict(list)
@@ -93,7 +101,7 @@ def list_processes():
             # A front and its issuer have the same command line.
             line += read_proc(pid, "environ")
         program = PROGRAM.match(line)
-        group = program and OWN_GROUP.search(read_proc(pid, "cgroup").decode())
+        group = program and not may_be_of_clone(pid) and OWN_GROUP.search(read_proc(pid, "cgroup").decode())
         stat = group and read_proc(pid, "stat").rpartition(b")")[2].split()
         if stat:
             groups[program.lastgroup, int(group[1]), group[2]].append((int(stat[19]), int(pid)))
