@@ -251,6 +251,9 @@ executor: docker
 needs: notes.stack
 placement: {with: notes.stack}
 uses_database: notes
+on_clone: [./scrub]
+on_proof: [./check-data]
+clone_may_reach: ["api.example:443"]
 spec: {image: db, pull: never, volumes_in: notes.stack, volumes: ["rows:/rows"]}
 ---
 name: entrance
