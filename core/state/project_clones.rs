@@ -428,9 +428,13 @@ impl State {
         let (source, database) = source
             .and_then(|spec| Some((spec, spec.database.as_deref()?)))
             .ok_or_else(|| fail(format!("{original} is no PostgreSQL that Quorate runs")))?;
-        let text = write_server(&name, source, database, self.choose_server_port(&name), version);
+        let text = write_server(&name, source, database, self.choose_server_port(&name));
         let defaults = SpecDefaults { knows_auto_sync: true, ..SpecDefaults::default() };
         let mut spec = recipe.adopt(parse_service(&text, &defaults).map_err(|why| fail(why.to_string()))?);
+        // No file may set a variable with this prefix, so it cannot be a part of the text.
+        if let Some((version, environment)) = version.zip(spec.workload.environment_mut()) {
+            environment.insert(POSTGRES_VERSION_VARIABLE.to_owned(), version.to_string());
+        }
         spec.listen = spec.choose_listen(None);
         spec.assets = self.pin_assets(&spec.name, &spec.assets)?;
         Ok(spec)
@@ -446,13 +450,7 @@ impl State {
     }
 }
 
-fn write_server(
-    name: &ServiceName,
-    source: &ServiceSpec,
-    database: &DatabaseSpec,
-    port: u16,
-    version: Option<u32>,
-) -> String {
+fn write_server(name: &ServiceName, source: &ServiceSpec, database: &DatabaseSpec, port: u16) -> String {
     let map = |pairs: Vec<(&str, YamlValue)>| {
         YamlValue::Map(pairs.into_iter().map(|(key, it)| (key.to_owned(), it)).collect())
     };
@@ -465,7 +463,6 @@ fn write_server(
     let options = if let FirstData::New(options) = &database.first_data { &options[..] } else { &[] };
     let mut environment = source.workload.environment().cloned().unwrap_or_default();
     environment.retain(|name, _| ["PATH", "LANG", "TZ"].contains(&name.as_str()) || name.starts_with("LC_"));
-    environment.extend(version.map(|version| (POSTGRES_VERSION_VARIABLE.to_owned(), version.to_string())));
     let mut spec = vec![("port", plain(&port)), ("environment", texts(environment))];
     spec.extend(source.workload.host_user().map(|user| ("user", yaml_text(user))));
     let database = vec![

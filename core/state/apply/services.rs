@@ -367,6 +367,11 @@ impl EntryApplier<'_> {
         if self.require_service(name)?.deleting {
             return Ok(Reply::Unchanged);
         }
+        // The end of a clone could not tell these data from those of another project, so they would outlast it.
+        let is_purged = self.state.purges.get(name).is_some_and(|purge| purge.until.is_none());
+        if !is_purged && self.state.find_clone_of(name).is_some() {
+            return self.purge_service(name);
+        }
         self.change_service(name, |record| record.deleting = true);
         self.end_rollouts(name, &OperationResult::Released(format!("{name} is being deleted")));
         self.emit_event(Event::ServiceDeleting(name.clone()));
