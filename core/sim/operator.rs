@@ -220,6 +220,14 @@ impl SimOperator {
         }
     }
 
+    /// Once all else runs after the heal: deletes the clones that would not end by themselves in time.
+    pub(super) fn delete_clones(&mut self, hosts: &[SimHost], ctx: &mut SimContext) {
+        let Some(state) = newest_state(hosts, ctx) else { return };
+        for command in crate::sites::clones::list_deletions(state, ctx.now_us) {
+            self.add_request(ctx, command, None);
+        }
+    }
+
     pub(super) fn add_request(&mut self, ctx: &mut SimContext, command: Command, expected: Option<Revision>) {
         let sequence = self.requests.len() as u64 + 1;
         let client = ClientId(format!("client-{}", sequence % 3));

@@ -335,6 +335,26 @@ pub(super) enum BugKind {
     EraseReplacedDatabase,
     /// A restore loads the present database in place of the dump.
     LoadCopiesLiveDatabase,
+    /// A container of a clone gets the volumes of the original.
+    CloneMountsOriginal,
+    /// A container of a clone logs in to the database of the original.
+    CloneUsesOriginalDatabase,
+    /// A container of a clone keeps the host name of the original.
+    CloneKeepsHostName,
+    /// A node backs the stack of a clone up like any other.
+    CloneMakesBackups,
+    /// A node prepares an empty folder for a clone.
+    CloneStartsEmpty,
+    /// A node copies the files for a clone, and leaves its database empty.
+    CloneLacksDatabase,
+    /// While a clone exists, the plan grants nothing else.
+    ClonesComeFirst,
+    /// A node keeps the folders of a clone like those of any deleted service.
+    CloneFoldersAreKept,
+    /// The leader overlooks that a clone has expired.
+    ClonesNeverExpire,
+    /// The leader never concludes a proof.
+    ProofsNeverEnd,
 }
 
 impl BugKind {

@@ -19,6 +19,7 @@ use crate::planted_bugs::BugKind;
 use crate::random::SimRandom;
 use crate::scenario::describe_fault;
 use crate::script::{ScriptStep, StepAction};
+use crate::sites::clone_faults::CloneFaults;
 use crate::sites::database_faults::DatabaseFaults;
 use crate::sites::release_faults::ReleaseFaults;
 use crate::{
@@ -38,6 +39,7 @@ pub(super) struct SimWorld {
     checkers: InvariantCheckers,
     release_faults: Option<ReleaseFaults>,
     database_faults: Option<DatabaseFaults>,
+    clone_faults: Option<CloneFaults>,
     seed: u64,
     options: SimOptions,
     violations: Vec<Violation>,
@@ -50,7 +52,7 @@ pub(super) struct SimWorld {
     /// True if this world is a cell or its parent. Paired worlds end together.
     pub(super) is_paired: bool,
     heal_us: u64,
-    end_us: u64,
+    pub(super) end_us: u64,
 }
 
 impl SimWorld {
@@ -105,6 +107,7 @@ impl SimWorld {
             copy_truth: crate::host::copy_records::CopyTruth::default(),
             repository: crate::host::backups::SimRepository::default(),
             database_server: Default::default(),
+            clone_data: Default::default(),
             outbox: Vec::new(),
         };
         let heal_us = options.faults_ms * 1_000;
@@ -123,6 +126,7 @@ impl SimWorld {
             advisor: SimAdvisor::for_world(seed, options),
             release_faults: ReleaseFaults::for_seed(seed).filter(|_| ctx.has_releases),
             database_faults: DatabaseFaults::for_seed(seed).filter(|_| options.site),
+            clone_faults: CloneFaults::for_seed(seed).filter(|_| options.site),
             upgrade_steps: setup.upgrade.steps,
             hosts: setup.hosts,
             ctx,
@@ -272,6 +276,9 @@ impl SimWorld {
             if let TrueEvent::Committed { state, .. } = true_event {
                 if let Some(faults) = &mut self.release_faults {
                     faults.observe_commit(state, &mut self.ctx);
+                }
+                if let Some(faults) = &mut self.clone_faults {
+                    faults.observe_commit(state, &self.hosts, &mut self.ctx);
                 }
                 if let Some(faults) = &mut self.database_faults {
                     faults.observe_commit(state, &self.hosts, &mut self.ctx);
@@ -485,7 +492,11 @@ impl SimWorld {
     /// Ends the world once the cluster has converged, or records a violation if the time for that has run out.
     fn check_settled(&mut self) {
         self.approve_rollouts();
-        match self.check_liveness() {
+        let settled = self.check_liveness().map_err(|why| self.checkers.name_unsettled(why)).and_then(|()| {
+            self.operator.delete_clones(&self.hosts, &mut self.ctx);
+            self.checkers.check_clones_ended(&self.hosts)
+        });
+        match settled {
             Ok(()) => {
                 let last = self.checkers.check_final_logs(&self.hosts, self.operator.all_requests());
                 if let Err((invariant, detail)) = last {
@@ -496,11 +507,11 @@ impl SimWorld {
                     .tell_story("whole", format_args!("all wanted work runs and every operation has ended"));
                 story::tell_running(&mut self.ctx, &self.hosts);
             }
-            Err(why) if self.ctx.now_us >= self.end_us => {
-                self.record_violation("after_the_heal_all_placeable_work_runs", why);
+            Err((invariant, why)) if self.ctx.now_us >= self.end_us => {
+                self.record_violation(invariant, why);
                 self.has_ended = true;
             }
-            Err(why) => {
+            Err((_, why)) => {
                 self.ctx.write_transcript(format_args!("not settled yet: {why:.200}"));
                 if self.end_us - self.ctx.now_us < 20_000_000 {
                     let nodes = self.hosts.iter().filter_map(|host| host.node.as_ref());

@@ -92,6 +92,7 @@ pub(crate) struct SimContext {
     pub(crate) copy_truth: super::copy_records::CopyTruth,
     pub(crate) repository: super::backups::SimRepository,
     pub(crate) database_server: super::database_server::SimDatabaseServer,
+    pub(crate) clone_data: super::clone_copies::SimCloneData,
 }
 
 impl SimContext {

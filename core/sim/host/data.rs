@@ -78,13 +78,25 @@ impl SimNode {
             let stop = StopInstance { slot, token: *generation, signal: 15, grace: Millis(0), because };
             guard::receive_call(host, ctx, GuardCall::Stop(stop));
         }
-        if self.state.stacks.contains_key(&slot.service) && matches!(order.source, DataSource::Local { .. }) {
+        if self.state.find_clone_of(&slot.service).is_some() {
+            self.clear_place_for_clone(host, ctx, slot);
+        } else if self.state.stacks.contains_key(&slot.service)
+            && matches!(order.source, DataSource::Local { .. })
+        {
             host.disk.folders.take_up(slot);
         }
-        let Poll::Ready(backup) = self.fetch_backup(host, ctx, order) else { return };
-        let read = self.find_read_backup(ctx, order).filter(|_| matches!(backup, Ok(Some(_))));
+        let is_for_clone = self.lacks_clone_data(slot);
+        let fetched = if is_for_clone {
+            self.fetch_clone_data(host, ctx, order)
+        } else {
+            self.fetch_backup(host, ctx, order)
+        };
+        let Poll::Ready(backup) = fetched else { return };
+        let read =
+            self.find_read_backup(ctx, order).filter(|_| matches!(backup, Ok(Some(_))) && !is_for_clone);
+        let dump = if is_for_clone { ctx.clone_data.find_dump_id(slot, *generation) } else { read };
         let exchange =
-            if backup.is_ok() { self.exchange_database(host, ctx, order, read) } else { Poll::Ready(Ok(())) };
+            if backup.is_ok() { self.exchange_database(host, ctx, order, dump) } else { Poll::Ready(Ok(())) };
         let Poll::Ready(exchanged) = exchange else { return };
         let prepared = exchanged.and(backup).and_then(|backup| prepare_folder(host, ctx, order, backup));
         if let Some(id) = read.filter(|_| prepared.is_ok()) {
@@ -123,9 +135,10 @@ impl SimNode {
         let expired = host.disk.folders.aside.extract_if(.., |aside| {
             now_us >= aside.since_us + KEEP_ASIDE_US
                 && self.state.covers_slot(&aside.slot)
+                && !self.keeps_clone_folder(ctx, aside)
                 && (is_careless || !self.state.must_keep_data(&host.name, &aside.slot, aside.folder.mark))
         });
-        for AsideFolder { slot, folder, .. } in expired {
+        for AsideFolder { slot, folder, .. } in Vec::from_iter(expired) {
             ctx.count_event(CoverageEvent::FoldersErased);
             ctx.write_transcript(format_args!("{} erases of {slot} {folder:?}", host.name));
             ctx.true_events.push(TrueEvent::FolderErased { host: host.index, slot, folder });

@@ -1,12 +1,13 @@
 //! What the simulated PostgreSQL truly has of each project, and how it carries out a [`DatabaseOrder`].
 //!
 //! The members decide only whether the server answers. That no failover loses an acknowledged write is checked on their
-//! own logs, so the databases of projects are kept once, for the whole server.
+//! own logs, so the databases of projects are kept once, for the whole server. The database of a clone is kept in the same
+//! table, but only the clone's own server answers for it.
 
 use std::collections::BTreeMap;
 
 use quorate_model::data_backup::BackupId;
-use quorate_model::ids::{GroupName, InstanceId, Token};
+use quorate_model::ids::{GroupName, InstanceId, ServiceName, Token};
 use quorate_model::project_database::orders::{
     DatabaseAnswer, DatabaseFacts, DatabaseFault, DatabaseOrder, DatabaseOrigin, DatabasePassword,
     DatabaseRequest, StoredVersion,
@@ -65,6 +66,8 @@ pub(crate) struct SimDatabaseServer {
     /// The login that each container was given at its start.
     pub(crate) given_logins: BTreeMap<InstanceId, (DatabaseLogin, DatabasePassword)>,
     primary: Option<ServingMember>,
+    /// The server of each clone that has ever had one.
+    clone_servers: BTreeMap<GroupName, ServingMember>,
     last_serial: u64,
 }
 
@@ -122,7 +125,35 @@ impl SimDatabaseServer {
     }
 
     pub(crate) fn is_primary(&self, member: &InstanceId, now_us: u64) -> bool {
-        self.find_primary(now_us).is_some_and(|primary| primary.id == *member)
+        self.find_primary(now_us)
+            .into_iter()
+            .chain(self.list_clone_servers(now_us))
+            .any(|it| it.id == *member)
+    }
+
+    fn list_clone_servers(&self, now_us: u64) -> impl Iterator<Item = &ServingMember> {
+        self.clone_servers.values().filter(move |server| now_us < server.seen_us + PRIMARY_SILENCE_US)
+    }
+
+    pub(super) fn find_clone_server_host(&self, name: &ServiceName, now_us: u64) -> Option<usize> {
+        self.list_clone_servers(now_us)
+            .find(|server| server.id.slot.service == *name)
+            .map(|server| server.host)
+    }
+
+    pub(super) fn note_clone_server(&mut self, host: usize, process: &SimProcess, now_us: u64) {
+        let id = InstanceId { slot: process.slot.clone(), token: process.token };
+        let server = ServingMember { host, id, term: 0, seen_us: now_us };
+        self.clone_servers.extend(process.spec.group.clone().map(|clone| (clone, server)));
+    }
+
+    /// New data of this member have none of the databases that its server had.
+    pub(super) fn initialize(&mut self, member: &ServiceSpec) {
+        let Self { projects, clone_servers, .. } = self;
+        match member.group.as_ref().filter(|_| member.is_of_clone()) {
+            Some(clone) => _ = projects.remove(clone),
+            None => projects.retain(|project, _| clone_servers.contains_key(project)),
+        }
     }
 
     pub(super) fn note_primary(&mut self, host: usize, process: &SimProcess, term: u64, now_us: u64) {

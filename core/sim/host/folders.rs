@@ -183,7 +183,10 @@ impl SimFolders {
     /// Saves what a process has written by now. Its writes go to the folder that it opened, wherever that is, and are lost
     /// if that was wiped.
     pub(crate) fn save_writes(&mut self, process: &SimProcess, now_us: u64) {
-        let all = self.in_place.values_mut().chain(self.aside.iter_mut().map(|aside| &mut aside.folder));
+        // The folder of a clone begins with the writes of another slot.
+        let aside = self.aside.iter_mut().filter(|aside| aside.slot == process.slot);
+        let all =
+            self.in_place.get_mut(&process.slot).into_iter().chain(aside.map(|aside| &mut aside.folder));
         if let Some(folder) = all.into_iter().find(|folder| folder.writes.writer == process.serial) {
             folder.writes = Writes::of_process(process, now_us);
         }

@@ -192,7 +192,7 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
         return;
     }
     let RegisteredRun { token, restart, isolation, arrived_by, .. } = *known;
-    let spec = known.spec.clone();
+    let spec = super::clone_copies::open_seal(&ctx.planted_bugs, known.spec.clone());
     let behaviour = ctx.service_behaviour(&slot.service);
     if !behaviour.runs_under_engine && !host.guard.can_act() {
         if host.guard.alive {

@@ -142,6 +142,7 @@ impl SimNode {
             memory.parent_link.get_or_insert_with(|| SimParentLink::new(&self.state, memory.term, ctx));
         }
         self.hear_clones(ctx, now);
+        self.tend_project_clones(host, ctx, now);
         self.append_pending(host, ctx, now);
         self.answer_heartbeats(host, ctx, now);
         self.make_plan(host, ctx, now);
@@ -355,6 +356,7 @@ impl SimNode {
             memory.planner.next_plan(&crate::sites::bugs::hide_member_holds(ctx, seen), &observed, &verdicts);
         bug_effects::distort_plan(ctx, &self.state, &mut plan);
         ctx.record_plan(&steps.state, true_observed, &plan);
+        super::project_clones::drop_other_grants(ctx, &self.state, &mut plan);
         steps.prepend_to(&mut plan);
         jobs::drop_ticks(ctx, &mut plan);
         jobs::cut_off_after_tick(ctx, host.index, &mut plan);

@@ -31,6 +31,8 @@ pub(crate) struct SimMember {
     variables: BTreeMap<String, String>,
     /// The term in which this process takes writes.
     pub(crate) leads: Option<u64>,
+    /// Takes the place of `leads` for the server of a clone. That has no replica, so its log is not followed.
+    serves_clone: bool,
     /// The host from which the member receives.
     source: Option<String>,
     stalled_until_us: u64,
@@ -110,6 +112,9 @@ pub(crate) fn tick_members(hosts: &[SimHost], host: &SimHost, ctx: &mut SimConte
         }
         match member.leads {
             Some(term) => take_writes(host, process, &mut member, term, ctx),
+            None if member.serves_clone => {
+                ctx.database_server.note_clone_server(host.index, process, ctx.now_us);
+            }
             // A written world makes a replica lag with this fault.
             None if ctx.now_us < host.engine_fails_until => {}
             None => receive_writes(hosts, host.boots, process, &mut member, ctx),
@@ -128,8 +133,14 @@ fn call_hook(host: &SimHost, process: &SimProcess, member: &mut SimMember, ctx: 
         (MemberDuty::Position, _) if !ctx.has_bug(BugKind::AnswerWhileAttached) => member.source = None,
         (MemberDuty::Init, _) => {
             member.is_complete = true;
-            ctx.database_server.projects.clear();
-            ctx.true_events.push(TrueEvent::MemberInitialized { serial });
+            ctx.database_server.initialize(&process.spec);
+            if !process.spec.is_of_clone() {
+                ctx.true_events.push(TrueEvent::MemberInitialized { serial });
+            }
+        }
+        (MemberDuty::Promote, _) if process.spec.is_of_clone() => {
+            (member.serves_clone, member.is_complete) = (true, true);
+            member.log.push((member.read_number("QUORATE_TERM"), serial));
         }
         (MemberDuty::Promote, _) => {
             let term = member.read_number("QUORATE_TERM");

@@ -85,9 +85,20 @@ impl SimNode {
         true
     }
 
-    fn can_log_in(&self, host: &SimHost, ctx: &SimContext, project: &GroupName) -> bool {
+    /// The server of a clone is a process of the clone's own host.
+    fn reaches_server(&self, host: &SimHost, ctx: &SimContext, project: &GroupName) -> bool {
+        let server = self.state.project_databases.get(project).map(|record| &record.wanted.server);
+        match server.filter(|server| self.state.find_clone_of(server).is_some()) {
+            Some(server) => {
+                ctx.database_server.find_clone_server_host(server, ctx.now_us) == Some(host.index)
+            }
+            None => ctx.reaches_database_server(host.index),
+        }
+    }
+
+    pub(super) fn can_log_in(&self, host: &SimHost, ctx: &SimContext, project: &GroupName) -> bool {
         let known = self.find_login(project).zip(ctx.database_server.projects.get(project));
-        ctx.reaches_database_server(host.index) && known.is_some_and(|(login, own)| own.admits(&login))
+        self.reaches_server(host, ctx, project) && known.is_some_and(|(login, own)| own.admits(&login))
     }
 
     fn order_database(
@@ -97,7 +108,11 @@ impl SimNode {
         slot: &SlotId,
         order: DatabaseOrder,
     ) -> Option<DatabaseFacts> {
-        let (_, request) = self.state.address_database_order(slot, order)?;
+        let (server, request) = self.state.address_database_order(slot, order)?;
+        if self.state.find_clone_of(server).is_some() {
+            let is_reached = self.reaches_server(host, ctx, &request.project);
+            return is_reached.then(|| ctx.order_local_database(&request).ok())?;
+        }
         ctx.order_database(host.index, request).ok()
     }
 

@@ -16,6 +16,7 @@ use crate::host::context::SimContext;
 use crate::host::database_server::MAJOR_VERSION;
 use crate::host::folders::Writes;
 use crate::host::node_memory::SimNode;
+use crate::planted_bugs::BugKind;
 
 const CHORE_INTERVAL_US: u64 = 700_000;
 
@@ -89,7 +90,10 @@ impl SimNode {
         // A release waits for such a backup. Real nodes share the cluster's clock, so no jump of their own delays it.
         let asked = self.state.backup_requests.get(slot).filter(|_| database.is_some());
         let at = host.wall_clock_at(ctx.now_us).max(asked.copied().unwrap_or_default());
-        self.state.find_backup_time(slot).filter(|due| *due <= at && self.state.has_data_in_place(slot))?;
+        let is_careless =
+            ctx.has_bug(BugKind::CloneMakesBackups) && self.state.find_clone_of(&slot.service).is_some();
+        let due = self.state.find_backup_time(slot).or(is_careless.then_some(at));
+        due.filter(|due| *due <= at && self.state.has_data_in_place(slot))?;
         let repository = self.state.backup_policy(slot)?.repository_of(slot);
         let id = BackupId(ctx.repository.made.get(slot).map_or(0, Vec::len) as u32 + 1);
         if let Some((project, _)) = database {

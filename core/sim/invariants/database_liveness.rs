@@ -20,7 +20,7 @@ pub(super) fn check_at_rest(state: &State, ctx: &SimContext) -> CheckResult {
     if ctx.database_server.find_primary_host(ctx.now_us).is_none() {
         return Ok(());
     }
-    for project in state.project_databases.keys() {
+    for project in state.project_databases.keys().filter(|it| !state.project_clones.contains_key(*it)) {
         if let Some(duty) = state.list_project_duties(project).first() {
             return Err(format!("the database of {project} still needs {:?}", duty.task));
         }

@@ -106,7 +106,9 @@ impl FinishedWorkChecker {
         match command {
             Command::Scale { service, replicas } => keep(service, *replicas),
             Command::Deploy { spec } => keep(&spec.name, spec.replicas),
-            Command::DeployServices { specs } | Command::DeployRelease { specs, .. } => {
+            Command::DeployServices { specs }
+            | Command::DeployRelease { specs, .. }
+            | Command::DeployClone { specs, .. } => {
                 specs.iter().for_each(|spec| keep(&spec.name, spec.replicas));
             }
             _ => {}

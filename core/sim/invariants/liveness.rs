@@ -1,5 +1,8 @@
 //! Checks that after the heal all placeable work runs and every operation ends. Compares the processes on the hosts
 //! with what the newest State wants.
+//!
+//! A clone may rightly stay broken, since it cannot leave its node and nobody repairs it. So its services are left out here,
+//! while all else has to run beside them. `clone_ends` then checks that it goes away.
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
@@ -42,8 +45,10 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
         return Err(format!("{node} is still lost"));
     }
     let lacks_server = |name: &ServiceName| database_liveness::lacks_server(state, name, ctx);
-    let unfinished = state.candidates.iter().find(|(_, it)| {
-        !is_release_without_room(state, leader, hosts, it) && !it.changes.keys().any(lacks_server)
+    let unfinished = state.candidates.iter().find(|(project, it)| {
+        !state.project_clones.contains_key(*project)
+            && !is_release_without_room(state, leader, hosts, it)
+            && !it.changes.keys().any(lacks_server)
     });
     if let Some((project, candidate)) = unfinished {
         let waits = leader.leader_memory.as_ref().map(|memory| &memory.plan.waiting);
@@ -53,7 +58,9 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
     }
     let open = state.operations.iter().find(|(_, operation)| {
         let awaits_server = match &operation.kind {
-            OperationKind::Rollout(rollout) => lacks_server(&rollout.service),
+            OperationKind::Rollout(rollout) => {
+                lacks_server(&rollout.service) || state.find_clone_of(&rollout.service).is_some()
+            }
             OperationKind::Migration(migration) => lacks_server(&migration.slot.service),
             OperationKind::Drain(drain) => {
                 state.slots.claimed_by(&drain.node).any(|it| lacks_server(&it.service))
@@ -68,7 +75,8 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
         let waits = leader.leader_memory.as_ref().map(|memory| memory.plan.waiting.clone());
         return Err(format!("operation {id} has not ended: {:?}; waiting: {waits:?}", operation.kind));
     }
-    for (slot, record) in state.slots.iter() {
+    for (slot, record) in state.slots.iter().filter(|(slot, _)| state.find_clone_of(&slot.service).is_none())
+    {
         let wanted = state.is_slot_wanted(slot);
         let running = count_processes(slot, hosts);
         if !wanted && (running > 0 || !record.claims.is_empty()) {
@@ -119,7 +127,7 @@ fn check_wanted_slots(
     hosts: &[SimHost],
     ctx: &SimContext,
 ) -> Result<(), String> {
-    for (name, service) in state.services.iter() {
+    for (name, service) in state.services.iter().filter(|(_, it)| !it.spec.is_of_clone()) {
         if service.deleting {
             let left = state.slots.iter().filter(|(slot, _)| slot.service == *name);
             let left: Vec<_> = left.map(|(slot, record)| (slot, &record.claims)).collect();
@@ -363,7 +371,9 @@ fn count_processes(slot: &SlotId, hosts: &[SimHost]) -> usize {
 
 /// The operator pauses a job once its schedule has caught up. Its runs then end, unless one finds no room.
 fn check_jobs(state: &State, leader: &SimNode, hosts: &[SimHost], ctx: &SimContext) -> Result<(), String> {
-    if let Some((name, job)) = state.jobs.iter().find(|(_, job)| job.paused_by.is_none()) {
+    if let Some((name, job)) =
+        state.jobs.iter().find(|(name, job)| job.paused_by.is_none() && state.find_clone_of(name).is_none())
+    {
         return Err(format!("the schedule of {name} has not caught up: {job:?}"));
     }
     let lacks_room = state.jobs.keys().flat_map(|job| state.slots.range(slot_range(job))).any(|(slot, _)| {
@@ -372,7 +382,7 @@ fn check_jobs(state: &State, leader: &SimNode, hosts: &[SimHost], ctx: &SimConte
     state
         .open_runs
         .iter()
-        .next()
+        .find(|(key, _)| state.find_clone_of(&key.job).is_none())
         .filter(|_| !lacks_room)
         .map_or(Ok(()), |(key, run)| Err(format!("{key} has not ended: {run:?}")))
 }

@@ -12,6 +12,10 @@ pub(crate) mod choice_loss;
 pub(crate) mod choice_power;
 pub(crate) mod choice_target;
 pub(crate) mod choice_time;
+mod clone_data;
+mod clone_ends;
+mod clone_neighbours;
+mod clone_seal;
 mod copy_trust;
 mod critical;
 mod data_history;
@@ -50,6 +54,7 @@ mod parts;
 mod ports;
 mod preemption;
 mod primaries;
+pub(crate) mod project_clones;
 pub(crate) mod project_databases;
 mod recent_past;
 mod relations;
@@ -111,6 +116,7 @@ pub(super) struct InvariantCheckers {
     releases: releases::ReleaseHistory,
     data: data_history::DataHistory,
     databases: project_databases::DatabaseHistory,
+    clones: project_clones::CloneHistory,
     stack_files: stack_members::StackFiles,
     full_pass: full_pass::FullPassChecker,
     views: views::ViewJudge,
@@ -220,6 +226,7 @@ impl InvariantCheckers {
         self.check_relations(event, hosts, ctx)?;
         self.check_primaries(event, hosts, ctx)?;
         self.check_releases(event, hosts, ctx)?;
+        self.check_project_clones(event, hosts, ctx)?;
         self.check_project_databases(event, hosts, ctx)?;
         self.name_breach("a_shutdown_loses_no_write", shutdowns::check_grants(event, hosts))?;
         let kept = self.acknowledged.check_event(event);

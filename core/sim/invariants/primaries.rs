@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_formats::events::read_event_kind;
 use quorate_model::event_kinds::EventKind;
-use quorate_model::ids::SlotId;
+use quorate_model::ids::{ServiceName, SlotId};
 use quorate_state::State;
 use quorate_state::event::Event;
 use quorate_state::primaries::PrimaryRecord;
@@ -29,6 +29,11 @@ pub(super) struct WriteHistory {
     record: Option<PrimaryRecord>,
 }
 
+/// The server of a clone has one member, and so no election that could lose a write.
+fn find_replicated(state: &State) -> Option<(&ServiceName, &PrimaryRecord)> {
+    state.primaries.iter().find(|(name, _)| state.find_clone_of(name).is_none())
+}
+
 impl WriteHistory {
     /// Writes are given up by deleting the service, by a restore, by accepting a loss, and by a recovery that forgets which members
     /// had to confirm them.
@@ -38,7 +43,7 @@ impl WriteHistory {
         mut events: impl Iterator<Item = &'a Event>,
         ctx: &SimContext,
     ) {
-        let record = state.primaries.values().next();
+        let record = find_replicated(state).map(|(_, record)| record);
         let before = std::mem::replace(&mut self.record, record.cloned());
         let is_restored = record.is_some_and(|now| {
             let home = now.seed().and_then(|seed| state.data_home(seed));
@@ -169,8 +174,8 @@ impl InvariantCheckers {
 
 /// After the heal, a service whose running members have enough data has a primary, and they all have its term.
 pub(super) fn check_serving(state: &State, hosts: &[SimHost], ctx: &SimContext) -> CheckResult {
-    let Some((name, record)) = state.primaries.iter().next() else { return Ok(()) };
-    let processes = hosts.iter().flat_map(|host| &host.processes);
+    let Some((name, record)) = find_replicated(state) else { return Ok(()) };
+    let processes = hosts.iter().flat_map(|host| &host.processes).filter(|it| !it.spec.is_of_clone());
     let running: Vec<_> =
         processes.filter_map(|it| Some((it.slot.ordinal, ctx.members.get(&it.serial)?))).collect();
     if let Some(term) = running.iter().find_map(|(_, member)| member.leads) {

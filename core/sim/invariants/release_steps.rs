@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use quorate_model::ids::{GroupName, ServiceName, SlotId, Token};
 use quorate_model::spec::ServiceRole;
 use quorate_state::command::Command;
-use quorate_state::{Claim, State};
+use quorate_state::{Claim, CloneStage, State};
 
 use crate::ground_truth::CheckResult;
 use crate::host::SimHost;
@@ -28,7 +28,12 @@ impl StepChecker {
         for (slot, claim) in steps.flat_map(|(name, _)| before.claims_of(name)) {
             let name = &slot.service;
             let key = (slot.clone(), claim.token);
+            // The steps of a clone that is being erased change only data that are erased too.
+            let is_erased = before.find_clone_of(name).is_some_and(|(clone, _)| {
+                after.project_clones.get(clone).is_none_or(|it| it.stage != CloneStage::Open)
+            });
             if !before.is_running_step(slot, claim)
+                || is_erased
                 || asked.is_some_and(|command| is_aimed_at(before, command, name))
                 || has_lost_its_ground(before, slot, claim)
                 || after.nodes.get(&claim.node).is_none_or(|node| node.is_lost() || node.boot != claim.boot)

@@ -124,7 +124,8 @@ impl ReleaseHistory {
         }
         if !has_new_fate {
             self.note_edits(before, after, asked.is_some());
-        } else if let Some(Command::DeployRelease { specs, .. }) = asked {
+        } else if let Some(Command::DeployRelease { specs, .. } | Command::DeployClone { specs, .. }) = asked
+        {
             self.edited.retain(|name| specs.iter().all(|spec| spec.name != *name));
         }
         for (name, ordinal) in after.slot_pairs.iter() {

@@ -40,6 +40,7 @@ impl StackFiles {
         for proposal in entry.proposals() {
             if let Command::DeployServices { specs }
             | Command::DeployWithData { specs, .. }
+            | Command::DeployClone { specs, .. }
             | Command::DeployRelease { specs, .. } = &proposal.command
             {
                 self.files

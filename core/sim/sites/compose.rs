@@ -56,6 +56,8 @@ pub(super) struct ComposeProject {
     pub(super) loose: Option<LooseServices>,
     /// Set if the project has its own database.
     pub(super) own_database: Option<BeforeRelease>,
+    /// Further keys of the service with the rows, each after a comma.
+    pub(super) database_keys: String,
 }
 
 impl ComposeProject {
@@ -73,6 +75,7 @@ impl ComposeProject {
             shipping: Shipping::default(),
             loose: None,
             own_database: None,
+            database_keys: String::new(),
         }
     }
 
@@ -266,7 +269,7 @@ impl ComposeProject {
     fn write_file(&self, state: &State) -> String {
         let database = DATABASE_NAMES[self.renamings % DATABASE_NAMES.len()];
         let condition = if self.has_health_check { "service_healthy" } else { "service_started" };
-        let keys = self.write_server("rows", self.database_release, "rows");
+        let keys = self.write_server("rows", self.database_release, "rows") + &self.database_keys;
         let mut text = format!("name: {}\nservices:\n  {database}: {{{keys}}}\n", self.name);
         let mut awaited = format!("{database}: {{condition: {condition}}}");
         if self.has_step() {

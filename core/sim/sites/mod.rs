@@ -4,6 +4,10 @@
 //! Sites are a kind of world of their own, so the seeds that tests name for the larger clusters keep their meaning.
 
 pub(crate) mod bugs;
+pub(crate) mod clone_faults;
+#[cfg(test)]
+mod clone_tests;
+pub(crate) mod clones;
 pub(crate) mod commands;
 mod compose;
 pub(crate) mod database_faults;
@@ -49,6 +53,8 @@ const FIRST_CONSOLE_SEED: u64 = 7_900_000;
 const FIRST_LOOSE_SEED: u64 = 1 << 32;
 /// From this seed on, most sites have a PostgreSQL, and projects with [`databases`] in it.
 const FIRST_DATABASE_SEED: u64 = 1 << 34;
+/// From this seed on, operators make [`clones`] of their projects.
+const FIRST_CLONE_SEED: u64 = 1 << 35;
 const FRONT_FILE: &str = "name: front\nfront: {role: every_node}\nstop: {grace: 500ms}\n---\n\
                           name: front-issuer\nfront: {role: issuer}\nstop: {grace: 500ms}\n\
                           state: {copies: 1, every: 1s, max_loss: all}";
@@ -59,7 +65,8 @@ pub(crate) fn narrow_options(seed: u64, options: &SimOptions) -> SimOptions {
         return options.clone();
     }
     let hosts = options.hosts.or(Some(site_host_count_of(seed)));
-    let least_ms = if databases::has_server(seed) { databases::FAULTS_MS } else { 0 };
+    let least_ms =
+        if databases::has_server(seed) || seed >= FIRST_CLONE_SEED { databases::FAULTS_MS } else { 0 };
     let faults_ms = options.faults_ms.max(least_ms);
     SimOptions { hosts, faults_ms, upgrades: false, agents: false, relations: Some(false), ..options.clone() }
 }
@@ -118,8 +125,15 @@ pub(crate) fn set_up_site(seed: u64, setup: &mut WorldSetup) -> SiteOperator {
     if has_server {
         databases::set_up_server(setup, &mut projects, &mut random);
     }
+    let has_clones = seed >= FIRST_CLONE_SEED;
+    if has_clones {
+        clones::set_up_originals(&mut setup.behaviours, &mut projects, &mut random);
+    }
+    // A clone of the present needs no backups, so some originals have none.
+    let lacks_repository = has_clones && !has_server && random.has_chance(40);
     SiteOperator::new(random, projects, setup.services.clone())
-        .with_cluster_repository(seed >= FIRST_REPOSITORY_SEED)
+        .with_cluster_repository(seed >= FIRST_REPOSITORY_SEED && !lacks_repository)
+        .with_clones(has_clones)
         .with_consoles(seed >= FIRST_CONSOLE_SEED)
 }
 

@@ -25,8 +25,8 @@ use quorate_state::{ReleaseFate, State};
 
 use super::commands::OperatorCommand as Kind;
 use super::compose::ComposeProject;
-use super::databases;
 use super::releases::{self, DeployFlags};
+use super::{clones, databases};
 use crate::CoverageEvent;
 use crate::data_choices::list_copies;
 use crate::host::SimHost;
@@ -54,6 +54,7 @@ pub(crate) struct SiteOperator {
     next_repair_us: u64,
     has_cluster_repository: bool,
     opens_consoles: bool,
+    makes_clones: bool,
 }
 
 pub(super) fn pick<T>(random: &mut SimRandom, items: impl IntoIterator<Item = T>) -> Option<T> {
@@ -98,6 +99,7 @@ impl SiteOperator {
             next_repair_us: 0,
             has_cluster_repository: false,
             opens_consoles: false,
+            makes_clones: false,
         }
     }
 
@@ -109,6 +111,10 @@ impl SiteOperator {
 
     pub(super) fn with_consoles(self, opens_consoles: bool) -> Self {
         Self { opens_consoles, ..self }
+    }
+
+    pub(super) fn with_clones(self, makes_clones: bool) -> Self {
+        Self { makes_clones, ..self }
     }
 
     /// The time until the next turn, in microseconds.
@@ -138,6 +144,11 @@ impl SiteOperator {
             // The secret of the backups has to be there first.
             state.configs.values().next()?;
             return self.begin_project(state, hosts, ctx);
+        }
+        if self.makes_clones && self.random.has_chance(70) {
+            let project = pick(&mut self.random, &mut self.projects)?;
+            self.queued.extend(clones::draw_commands(project, state, &mut self.random, ctx.now_us));
+            return self.queued.pop_front();
         }
         if self.has_databases() {
             // Most operators watch a way back to its end, or few would get there.
@@ -268,7 +279,7 @@ impl SiteOperator {
             if project.own_database.is_some() && state.cluster_backup.repository.is_none() {
                 repairs.push(set_repository(Some("/site")));
             }
-            if state.configs.is_empty() {
+            if state.configs.is_empty() || (self.makes_clones && !clones::has_config(state, "backup")) {
                 repairs.extend(put_config("backup"));
             }
             repairs.extend(releases::draw_repair(project, state, &mut self.random));
