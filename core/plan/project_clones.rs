@@ -126,10 +126,7 @@ fn judge_proof(
         return None;
     }
     if let Some(failure) = &release.failure {
-        let run = failure.service.as_ref().and_then(|service| state.runs.get(&service.first_slot()));
-        let line = run.and_then(|run| run.output.iter().rfind(|line| !line.trim().is_empty()));
-        let line = line.map(|line| format!("; its last line: {:.200}", line.trim())).unwrap_or_default();
-        return Some(Err(format!("{}{line}", failure.because)));
+        return Some(Err(failure.because.clone()));
     }
     if release.fate == ReleaseFate::Done {
         return Some(Ok(()));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_host::cluster_time::cluster_now;
+use quorate_model::asset::Digest;
 use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{AssetName, GroupName, Revision, ServiceName};
 use quorate_model::project_clone::pages::PageRequest;
@@ -124,8 +125,9 @@ impl PlannedClone {
     }
 
     async fn preview(&self, node_api: &dyn NodeApi) -> Result<PlanResponse, ApiError> {
-        let commands =
-            Vec::from_iter(self.missing_login.iter().map(build_stand_in).chain([self.command.clone()]));
+        // The front takes its logins only from a secret, so the stand-in names a key.
+        let login = self.missing_login.iter().map(|name| build_stand_in(name, Some(Digest([0; 32]))));
+        let commands = Vec::from_iter(login.chain([self.command.clone()]));
         operator_access::check_commands(node_api, &commands).await?;
         let preview = node_api.preview_commands(commands, false).await?;
         match &preview.rejected {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_host::cluster_time::cluster_now;
-use quorate_model::asset::ConfigBody;
+use quorate_model::asset::{ConfigBody, Digest};
 use quorate_model::database::{DatabaseKind, FirstData};
 use quorate_model::env_file::EnvSyntax;
 use quorate_model::ids::{AssetName, Revision};
@@ -31,9 +31,9 @@ fn build_put(name: &AssetName, body: ConfigBody) -> Command {
 }
 
 /// The command that a plan has in place of [`store_new_secret`].
-pub(super) fn build_stand_in(name: &AssetName) -> Command {
+pub(super) fn build_stand_in(name: &AssetName, sealed_by: Option<Digest>) -> Command {
     let env_syntax = EnvSyntax::choose(STAND_IN, false);
-    build_put(name, ConfigBody { bytes: STAND_IN.to_vec(), sealed_by: None, env_syntax })
+    build_put(name, ConfigBody { bytes: STAND_IN.to_vec(), sealed_by, env_syntax })
 }
 
 pub(super) async fn store_new_secret(
@@ -74,7 +74,7 @@ impl MissingPasswords {
 
     /// The commands that precede the deploy in a plan.
     pub(super) fn list_stand_ins(&self) -> Vec<Command> {
-        self.0.iter().map(build_stand_in).collect()
+        self.0.iter().map(|name| build_stand_in(name, None)).collect()
     }
 
     /// The State from which the deploy will be planned.

@@ -54,6 +54,7 @@ mod prune;
 mod releases;
 mod replacement;
 mod report;
+mod restore_point;
 mod rollouts;
 mod runs;
 pub mod service_files;

@@ -21,6 +21,7 @@ use crate::fetch::{fetch_any_selection, fetch_selection};
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::releases::with_data::wait_for_release_on_data;
 use crate::report::report_write;
+use crate::restore_point::{RestorePoint, parse_restore_point};
 use crate::state_confirm::{
     ERASURE_WARNING, confirm, describe_missing_proof, fetch_question, list_confirmed_volumes,
 };
@@ -101,27 +102,6 @@ pub struct StateArgs {
     json: bool,
     #[command(flatten)]
     wait: WaitArgs,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) enum RestorePoint {
-    Backup(WantedBackup),
-    Until(WallMs),
-}
-
-pub(super) fn parse_restore_point(text: &str) -> Result<RestorePoint, String> {
-    text.parse().map(RestorePoint::Backup).or_else(|not_an_id: String| {
-        // A mistyped id must not be read as a number of seconds or days.
-        if text.len() > 4 && text.bytes().all(|digit| digit.is_ascii_hexdigit())
-            || text.parse::<u64>().is_ok()
-        {
-            return Err(not_an_id);
-        }
-        let time = crate::args::read_moment(text, quorate_host::system::wall_now());
-        // To the node, 0 means that no time was given.
-        time.map(|time| RestorePoint::Until(time.max(WallMs(1))))
-            .map_err(|remedy| format!("{not_an_id}; for a time, {remedy}"))
-    })
 }
 
 fn parse_copy(text: &str) -> Result<(NodeId, Option<Token>), String> {

@@ -5,7 +5,13 @@ use quorate_tui::PlaceRow;
 
 /// The settings that no file can set, which the table of a node's keys therefore lacks. Each has its name, default,
 /// allowed values and meaning.
-const COMMAND_ONLY_SETTINGS: [[&str; 4]; 8] = [
+const COMMAND_ONLY_SETTINGS: [[&str; 4]; 9] = [
+    [
+        "backup.prove",
+        "off",
+        "off, or a schedule",
+        "When the newest backup of each project is restored into a sealed clone, as a proof",
+    ],
     [
         "backup.read_only",
         "off",

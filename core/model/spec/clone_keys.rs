@@ -8,19 +8,13 @@ use crate::document::{Field, Fields, YamlMapBuilder};
 const MAX_DESTINATIONS: usize = 32;
 const NAMES: [&str; 3] = ["on_clone", "on_proof", "clone_may_reach"];
 
-/// A single text is a line for the shell, as in the health check of a Compose file.
-fn parse_line_or_command(field: &Field<'_>) -> Option<Vec<String>> {
-    let words = parse_command(field)?;
-    Some(if field.is_scalar() { [vec!["sh".to_owned(), "-c".to_owned()], words].concat() } else { words })
-}
-
 pub(super) fn add_clone_rules(map: &Fields<'_>, mut spec: ServiceSpec) -> Option<ServiceSpec> {
     let Some(first) = NAMES.into_iter().find_map(|name| map.get(name)) else { return Some(spec) };
     if !matches!(spec.workload, Workload::Container(_)) {
         return first
             .report_error("only containers can be cloned", "write executor: docker, or remove this key");
     }
-    let command = |name| map.get(name).map_or(Some(Vec::new()), |field| parse_line_or_command(&field));
+    let command = |name| map.get(name).map_or(Some(Vec::new()), |field| parse_command(&field));
     let destinations = map.get("clone_may_reach").and_then(|field| field.parse_list(MAX_DESTINATIONS));
     let parse_destination = |field: &Field<'_>| field.parse_with(300, "write api.example:443", str::parse);
     let rules = CloneRules {

@@ -16,16 +16,13 @@ use crate::mounts::EMPTY_LABEL;
 use crate::names::NAME_SUFFIX;
 use crate::own_folders::{find_path_below, lies_in};
 use crate::project_clone::{
-    ClonePurpose, FOLDER_CONTENT, name_empty_volume, name_folder_volume, name_login_secret,
+    CLONE_VARIABLE, ClonePurpose, FOLDER_CONTENT, HOST_VARIABLE, REACH_VARIABLE, name_empty_volume,
+    name_folder_volume, name_login_secret,
 };
 use crate::project_database::{BeforeRelease, ProjectDatabase};
 use crate::routes::{HOST_LABEL, Route, list_routes};
 use crate::units::Millis;
 
-/// The variable that has the name of the clone, so that an application can tell where it runs.
-const CLONE_VARIABLE: &str = "QUORATE_CLONE";
-/// The variable that has the clone's first host name.
-const HOST_VARIABLE: &str = "QUORATE_CLONE_HOST";
 /// The name of a clone's PostgreSQL within the clone.
 const SERVER_NAME: &str = "clone-db";
 
@@ -214,6 +211,11 @@ impl CloneRecipe<'_> {
             self.services.iter().flat_map(|other| self.derive_routes(other)).next().filter(|_| is_visited);
         if let Some(environment) = spec.workload.environment_mut() {
             environment.insert(CLONE_VARIABLE.to_owned(), self.name.to_string());
+            let rules = self.services.iter().flat_map(|other| &other.clone_rules);
+            let open =
+                rules.flat_map(|rules| &rules.may_reach).filter(|_| self.purpose != ClonePurpose::Proof);
+            let open = Vec::from_iter(BTreeSet::from_iter(open.map(ToString::to_string))).join(",");
+            environment.extend((!open.is_empty()).then(|| (REACH_VARIABLE.to_owned(), open)));
             environment.extend(first.map(|route| (HOST_VARIABLE.to_owned(), route.host)));
         }
     }

@@ -182,7 +182,9 @@ pub(super) fn check_variable_name(name: &str, allowed: VariableNames) -> Result<
             quote_shortened(name)
         ));
     }
-    let is_free = CLIENT_VARIABLES.contains(&name) || [RELEASE_VARIABLE, COMMIT_VARIABLE].contains(&name);
+    let is_free = CLIENT_VARIABLES.contains(&name)
+        || [RELEASE_VARIABLE, COMMIT_VARIABLE].contains(&name)
+        || crate::project_clone::CLONE_VARIABLES.contains(&name);
     if name.starts_with("QUORATE_") && !is_free {
         return Err(format!(
             "{name:.64} is a reserved name: the prefix QUORATE_ is kept for variables that the node itself sets"

@@ -254,7 +254,10 @@ impl EntryApplier<'_> {
             let mut proofs = self.state.proofs.get(project).cloned().unwrap_or_default();
             proofs.is_requested = false;
             proofs.last_passed = if failure.is_none() { Some(proof.clone()) } else { proofs.last_passed };
-            proofs.last = Some(Proof { failure, ..proof.clone() });
+            // Only a proof that passes ends the alert of one that has failed.
+            let has_failed =
+                proofs.last.as_ref().is_some_and(|last| last.was_tried && last.failure.is_some());
+            proofs.last = Some(Proof { failure, was_tried: proof.was_tried || has_failed, ..proof.clone() });
             self.state.proofs.insert(project.clone(), proofs);
         }
         if since.is_some() {

@@ -20,7 +20,7 @@ use quorate_proto::{
     DeployCloneRequest, DeployCloneResponse, DeployServiceRequest, ServiceRequest, ViewSelection,
 };
 
-use quorate_view::{ClonePhase, CloneView, ClusterView, ServiceProgress};
+use quorate_view::{ClonePhase, ClusterView};
 use serde_json::json;
 
 use crate::batch::{BatchVerb, ServiceBatch};
@@ -34,7 +34,7 @@ use crate::output_format::{OutputFormat, print};
 use crate::progress_line::ProgressLine;
 use crate::releases::follow::{BegunRelease, wait_for_release};
 use crate::report::{WriteReport, print_plan, report_write};
-use crate::state::{RestorePoint, parse_restore_point};
+use crate::restore_point::{RestorePoint, parse_restore_point};
 use crate::wait::{WaitArgs, timeout_error};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -101,10 +101,6 @@ fn begin_request(args: &mut FileArgs) -> Result<DeployCloneRequest, ApiError> {
     })
 }
 
-fn find_clone<'a>(view: &'a ClusterView, name: &str) -> Option<&'a CloneView> {
-    view.cluster.clones.iter().find(|clone| clone.name.as_str() == name)
-}
-
 async fn fetch_project(client: &mut ApiClient, name: &str) -> Result<std::sync::Arc<ClusterView>, ApiError> {
     Ok(fetch_selection(client, false, ViewSelection::of_services(&[name])).await?.view.into())
 }
@@ -113,16 +109,7 @@ async fn fetch_project(client: &mut ApiClient, name: &str) -> Result<std::sync::
 pub(crate) async fn is_clone(client: &mut ApiClient, name: &str) -> bool {
     let fetched = fetch_selection(client, true, ViewSelection::of_services(&[name])).await;
     fetched.is_ok_and(|it| {
-        find_clone(&it.view, name).is_some() && it.view.list_specs().all(|spec| spec.name.as_str() != name)
-    })
-}
-
-/// Ends the wait for the release of a clone that will never get its data.
-pub(crate) fn explain_missing_data(view: &ClusterView, project: &str) -> Option<ServiceProgress> {
-    let because = format!("{project} cannot get its data: {}", find_clone(view, project)?.failure.as_ref()?);
-    Some(ServiceProgress::Failed {
-        because,
-        remedy: "remove the cause, and deploy it again with --refresh".to_owned(),
+        it.view.find_clone(name).is_some() && it.view.list_specs().all(|spec| spec.name.as_str() != name)
     })
 }
 
@@ -140,7 +127,7 @@ async fn await_erasure(
         let view = crate::batch::fetch_services(client, false).await?;
         let has_services =
             view.list_specs().any(|spec| spec.group.as_ref().is_some_and(|it| it.as_str() == name));
-        let is_in_the_way = find_clone(&view, name).is_some_and(|clone| match clone.stage {
+        let is_in_the_way = view.find_clone(name).is_some_and(|clone| match clone.stage {
             ClonePhase::Open => false,
             ClonePhase::Emptying => has_services,
             ClonePhase::Ending | ClonePhase::Other(_) => true,
@@ -157,7 +144,7 @@ async fn await_erasure(
 }
 
 async fn empty_clone(client: &mut ApiClient, name: &str, wait: &WaitArgs) -> Result<(), ApiError> {
-    if find_clone(&*fetch_project(client, name).await?, name).is_none() {
+    if fetch_project(client, name).await?.find_clone(name).is_none() {
         return Ok(());
     }
     let request = ServiceRequest { service: name.to_owned(), options: Some(client.write_options()) };

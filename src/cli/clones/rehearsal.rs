@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_cockpit::change_words::shorten_member;
 use quorate_host::system::wall_now;
 use quorate_model::ids::{GroupName, ServiceName};
 use quorate_model::project_clone::ClonePurpose;
@@ -23,8 +24,7 @@ use serde_json::{Value, json};
 
 use super::pages::{choose_pages, request_pages};
 use super::{
-    POLL_INTERVAL, await_erasure, await_release, empty_clone, fetch_project, find_clone, prepare_files,
-    submit_clone,
+    POLL_INTERVAL, await_erasure, await_release, empty_clone, fetch_project, prepare_files, submit_clone,
 };
 use crate::batch::BatchVerb;
 use crate::client::{ApiClient, write_call};
@@ -46,6 +46,8 @@ const MAX_REASON_CHARS: usize = 600;
 pub(crate) struct RehearsalRun {
     project: GroupName,
     clone: DeployCloneRequest,
+    /// The services of the new release. The clone has steps of its own beside them.
+    services: Vec<ServiceName>,
     result: Rehearsal,
     wait: WaitArgs,
 }
@@ -82,7 +84,7 @@ pub(crate) async fn rehearse_if_wanted(
     }
     let name = ClonePurpose::Rehearsal.name_clone(project)?.to_string();
     let view = fetch_project(client, &name).await?;
-    if find_clone(&view, &name).is_some_and(|clone| clone.purpose != ClonePurpose::Rehearsal) {
+    if view.find_clone(&name).is_some_and(|clone| clone.purpose != ClonePurpose::Rehearsal) {
         let because = format!("a rehearsal needs the name {name}, which another clone has");
         return Err(ApiError::rejected_because(because, format!("delete it: quorate delete {name}")));
     }
@@ -95,6 +97,7 @@ pub(crate) async fn rehearse_if_wanted(
             is_refresh: true,
             ..Default::default()
         },
+        services: services.iter().map(|spec| spec.name.clone()).collect(),
         result: Rehearsal { at: wall_now(), present, ..Rehearsal::default() },
         wait: WaitArgs { wait: true, timeout: wait.timeout },
     };
@@ -164,7 +167,12 @@ impl RehearsalRun {
         match await_release(client, &self.clone.name, answer, &WaitArgs { wait: true, timeout }).await {
             Ok(()) => Ok(Ok(())),
             Err(error) if matches!(error.code, ErrorCode::NoQuorum | ErrorCode::Unreachable) => Err(error),
-            Err(error) => Ok(Err(shorten_reason(&error.message))),
+            Err(error) => {
+                // The error also tells what serves in the clone now, which concerns nobody here.
+                let list = find_releases(client, &self.clone.name).await?;
+                let own = list.into_iter().flat_map(|list| list.items).find(|it| it.number == answer.release);
+                Ok(Err(shorten_reason(&own.and_then(|release| release.failure).unwrap_or(error.message))))
+            }
         }
     }
 
@@ -226,7 +234,7 @@ impl RehearsalRun {
         while Instant::now() < until {
             let selection = quorate_proto::ViewSelection::of_services(&[stack.as_str()]);
             let view = crate::fetch::fetch_selection(client, false, selection).await?.view;
-            let Some(clone) = find_clone(&view, name) else {
+            let Some(clone) = view.find_clone(name) else {
                 return Ok(Some(format!("{name} was deleted; `quorate events {name}` says why")));
             };
             if let Some(why) = &clone.failure {
@@ -246,8 +254,7 @@ impl RehearsalRun {
     /// The names within the project of the services that the clone's present release runs.
     async fn list_kept_services(&self, client: &mut ApiClient) -> Result<Vec<String>, ApiError> {
         let list = crate::releases::fetch::fetch_releases(client, &self.clone.name).await?;
-        let shorten =
-            |name: &String| quorate_cockpit::change_words::shorten_member(&list.project, name).to_owned();
+        let shorten = |name: &String| shorten_member(&list.project, name).to_owned();
         Ok(list.services.iter().map(shorten).collect())
     }
 
@@ -256,18 +263,22 @@ impl RehearsalRun {
         let until = Instant::now() + FINDINGS_PATIENCE;
         loop {
             let view = fetch_project(client, &name).await?;
-            let Some(clone) = find_clone(&view, &name) else { return Ok(()) };
+            let Some(clone) = view.find_clone(&name) else { return Ok(()) };
             let is_complete = clone.release == release && clone.steps.iter().all(|step| step.has_ended);
             if is_complete || release == 0 || Instant::now() >= until {
                 let findings = CloneFindings { refused: clone.refused.clone(), ..CloneFindings::default() };
                 self.result.refused = findings.describe_refusals();
-                self.result.steps =
-                    clone.steps.iter().filter(|_| clone.release == release).cloned().collect();
-                for step in &mut self.result.steps {
-                    let own = step.step.as_str().strip_prefix(&name).unwrap_or_default();
-                    step.step =
-                        format!("{}{own}", self.project).parse().unwrap_or_else(|_| step.step.clone());
-                }
+                let mut steps =
+                    Vec::from_iter(clone.steps.iter().filter(|_| clone.release == release).cloned());
+                steps.retain_mut(|step| {
+                    let own = shorten_member(&name, step.step.as_str());
+                    let original = self
+                        .services
+                        .iter()
+                        .find(|it| shorten_member(self.project.as_str(), it.as_str()) == own);
+                    original.map(|original| step.step = original.clone()).is_some()
+                });
+                self.result.steps = steps;
                 return Ok(());
             }
             tokio::time::sleep(POLL_INTERVAL).await;

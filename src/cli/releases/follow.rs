@@ -109,8 +109,12 @@ impl ReleaseFollower<'_> {
         // The view comes first, so that it shows nothing of a later release which the list does not have.
         let view =
             fetch_selection(client, false, ViewSelection::of_services(&self.begun.services)).await?.view;
-        if let Some(failure) = crate::clones::explain_missing_data(&view, project) {
-            return Ok(failure);
+        if let Some(why) = view.find_clone(project).and_then(|clone| clone.failure.as_ref()) {
+            let remedy = "remove the cause, and deploy it again with --refresh".to_owned();
+            return Ok(ServiceProgress::Failed {
+                because: format!("{project} cannot get its data: {why}"),
+                remedy,
+            });
         }
         let list = fetch_releases(client, project).await?;
         let Some(release) = list.items.iter().find(|release| release.number == number) else {
