@@ -122,9 +122,9 @@ run_form() { # ARGUMENT..
     shift
   fi
   # The short forms have fixed seeds, so that a change never fails for an old bug. New seeds are drawn here.
-  # The simulator draws everything that it knows only from seed 2^34 on.
+  # The simulator draws everything that it knows only from seed 2^35 on.
   local lowest=0
-  [ "$form" != seeds ] || lowest=$((1 << 34))
+  [ "$form" != seeds ] || lowest=$((1 << 35))
   export QUORATE_SEED="${QUORATE_SEED:-$((lowest + $(od -An -N4 -tu4 /dev/urandom)))}"
   echo "QUORATE_SEED=$QUORATE_SEED" >&2
   local size=${1:-$usual} program

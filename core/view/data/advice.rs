@@ -68,6 +68,7 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
         ways.insert(ways.len().min(1), way(outcome, Act::KeepData(slot.clone())));
     }
     match data.list_backups().first() {
+        _ if data.backups.as_ref().is_some_and(|backups| backups.is_of_clone) => {}
         Some(newest) if data.suggests_latest_backup() => {
             ways.push(way(
                 format!("it starts on {} or a newer one", newest.describe()),

@@ -74,6 +74,9 @@ pub struct DataBackupsView {
     /// Whether the project has come up from these backups.
     #[serde(default, skip_serializing_if = "crate::ProofView::is_empty")]
     pub proof: crate::ProofView,
+    /// True for a clone, which reads one backup of its original and restores no other.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_clone: bool,
 }
 
 /// One backup.
@@ -303,6 +306,7 @@ pub(crate) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
         has_erased_data: state.is_erased_for_restore(slot),
         awaited_release: state.find_release_before_dump(slot).cloned(),
         proof: super::proofs::build_proof(state, slot),
+        is_of_clone: state.find_clone_of(&slot.service).is_some(),
     })
 }
 

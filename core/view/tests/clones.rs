@@ -1,6 +1,6 @@
 //! Tests how clones, proofs and rehearsals are shown, and that a clone in trouble alarms nobody.
 
-use quorate_model::asset::ConfigBody;
+use quorate_model::asset::{ConfigBody, Digest};
 use quorate_model::data_backup::BackupId;
 use quorate_model::env_file::EnvSyntax;
 use quorate_model::ids::GroupName;
@@ -28,9 +28,9 @@ fn group(name: &str) -> GroupName {
 fn run_shop() -> Scene {
     let mut s = recording_cluster();
     s.ok(Command::RaiseLevel { to: FeatureLevel::NEWEST });
-    for (name, text) in [("backup", "RESTIC_PASSWORD=a"), ("quorate.clone.shop-pr12.login", "ann:a")] {
-        let body =
-            Arc::new(ConfigBody { bytes: text.into(), sealed_by: None, env_syntax: EnvSyntax::Literal });
+    let login = ("quorate.clone.shop-pr12.login", "ann:a", Some(Digest([0; 32])));
+    for (name, text, sealed_by) in [("backup", "RESTIC_PASSWORD=a", None), login] {
+        let body = Arc::new(ConfigBody { bytes: text.into(), sealed_by, env_syntax: EnvSyntax::Literal });
         let put = AssetChange::PutConfig { body, replaces: None, is_held: false };
         s.ok(Command::ChangeAsset(name.parse().unwrap(), put));
     }
@@ -120,6 +120,12 @@ fn a_failed_proof_is_an_alert_until_one_passes() {
     for (failure, was_tried, words, alerts) in [
         (Some("it is privileged"), false, "the proof could not be tried just now: it is privileged", ""),
         (Some("web exits"), true, "the proof failed just now: web exits", "service/shop.stack/proof"),
+        (
+            Some("it is privileged"),
+            false,
+            "the proof failed just now: it is privileged",
+            "service/shop.stack/proof",
+        ),
         (None, true, "proven just now, in 41 s", ""),
     ] {
         assert_eq!(conclude(failure, was_tried), (words.to_owned(), alerts.to_owned()));
