@@ -216,7 +216,7 @@ heavy_names=(
   'cluster::(agents::the_bench|artifacts::a_package_reaches|growth::history_and|imports::a_compose_file|monitoring::a_collector)'
   'cluster::(notifications::each_incident|packages::an_upgrade|rest::drawn_requests|room::root_copies|standby_disks::full::)'
   'cockpit::(tour|tape)::' 'contract::rootless::' 'demo::scenarios::the_drill' 'formats::drawn_'
-  'hosts::(tutorial::thirteen|site::laptop::|sickness::|shutdowns::|state_disk::)'
+  'hosts::(tutorial::thirteen|site::(clones|laptop)::|sickness::|shutdowns::|state_disk::)'
   'machines::(consoles::|disks::|a_machine_stands|a_node_or_daemon|an_emulator|ends_are|what_libvirt)'
   'partition::(cells::|engines::(machine|moves)::|primaries::(administration::|backups::|damage::postgres))'
 )

@@ -71,6 +71,7 @@ const TOUR: &[(&str, u16, &str)] = &[
     ("POST /services/web/unhold", 200, r#""changed":true"#),
     ("GET /services/web/releases", 404, "no project"),
     (r#"POST /services/web/database {"action": "new_password"}"#, 409, "no project web has a database"),
+    ("POST /services/web/prove", 409, "no project web with data"),
     ("POST /services/web/switchover", 409, "not a service with a primary"),
 ("POST /services/web/stop", 200, r#""changed":true"#),
     ("POST /services/web/start", 200, "stopped"),

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Builds the files of two images for `tests/long.sh site releases` and `site front`, once, and prints their folder. It needs root and PyPI.
+# Builds the files of two images for the tests of the site that use Django, once, and prints their folder. It needs root and PyPI.
 #   django.tar     the Python of the site's hosts, with Django, gunicorn and psycopg2
 #   postgres.tar   their PostgreSQL
-# They are no part of site-root.sh, because no test in CI uses them.
+# They are no part of site-root.sh, because most tests of the site need neither.
 set -euo pipefail
 site=$("$(dirname "$0")/site-root.sh")
 folder=$site-django

@@ -21,10 +21,12 @@ DEPLOY = f"quorate deploy - {WAIT}"
 ARCHIVE = "release.tar"
 # A clone's bridge and table are named by a digest, so any of them counts.
 UNNAMED_TRACES = ("bridge br-5e", "table inet quorate_seal_", "table ip quorate_seal_", "table bridge quorate_seal_")
+# The front keeps the certificate of any name that it no longer serves. It has none of a clone's data.
+CERTIFICATES = "file /var/lib/quorate/node/instances/front-issuer.0/certificates/"
 # Two orders share an address, one has no coupon, and one has no items.
 ORDERS = """truncate orders, marks; insert into orders (email, coupon, quantity) values
 ('ann@customer.example', 'spring', 2), ('ann@customer.example', null, 1), ('bob@customer.example', 'fall', 0)"""
-SERVICE_KEYS = "x-quorate: {host: shop.example, on_clone: [python3, steps.py, scrub], on_proof: python3 steps.py check}"
+SERVICE_KEYS = "x-quorate: {host: shop.example, on_clone: [python3, steps.py, scrub], on_proof: [python3, steps.py, check]}"
 
 
 @dataclass(frozen=True)
@@ -211,6 +213,8 @@ class Bed:
         traces = [line for line in lines if any(clone in line for clone in clones)]
         for host in sorted(self.reader.hosts):
             for line in site("on", host, f"{SHARED_ON_HOST}/clones/inventory.sh").splitlines():
+                if line.startswith(CERTIFICATES):
+                    continue
                 if line.startswith(UNNAMED_TRACES) or any(clone in line for clone in clones):
                     traces.append(f"{line:.160} (host {host})")
         return traces

@@ -23,7 +23,7 @@ from hosts import SHARED, Failure, await_true, say
 from reader import prepare_reader
 
 # Each part is the function `run` of a module. `deaths` comes last, because it adds two hosts.
-PARTS = {"seal": "seal", "rehearsal": "rehearsal", "proof": "proof", "speed": "large", "deaths": "deaths"}
+PARTS = {"brief": "brief", "seal": "seal", "rehearsal": "rehearsal", "proof": "proof", "speed": "large", "deaths": "deaths"}
 
 
 def read_list(text: str) -> list[list[str]]:
@@ -34,7 +34,7 @@ def read_list(text: str) -> list[list[str]]:
 
 
 def print_diagnosis(bed: Bed) -> None:
-    commands = ["status", "services", "why shop", "events | tail -n 30"]
+    commands = ["services", "events | tail -n 15"]
     with contextlib.suppress(Failure):
         commands += [f"{verb} {clone} | tail -n 30" for clone in bed.read_clones() for verb in ("why", "logs --group")]
     for command in commands:
@@ -79,7 +79,7 @@ def hold(bed: Bed, sources: Path) -> None:
 
 def main() -> None:
     guides, parts_folder, named = sys.argv[1:]
-    chosen = read_list(named or ",".join(PARTS))
+    chosen = read_list(named or ",".join(name for name in PARTS if name != "brief"))
     internet.IMAGES |= {"django": ("5.2", "django.tar"), "notes-postgres": ("latest", "postgres.tar")}
     listeners.listen_outside()
     bed = Bed(prepare_reader(guides, parts_folder))
