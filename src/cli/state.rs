@@ -7,7 +7,6 @@ use quorate_model::job::format_utc;
 use quorate_model::level::FeatureLevel;
 use quorate_model::project_database::DatabaseVersion;
 use quorate_model::stack_volumes::RestoreScope;
-use quorate_model::units::WallMs;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
 use quorate_proto::{ChooseDataRequest, ViewSelection, ViewTable};

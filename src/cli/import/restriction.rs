@@ -53,10 +53,13 @@ impl ProjectKey {
         self.check_deployed(view)?;
         let unchanged =
             imported.builds.iter().filter(|build| archive.is_some() && has_deployed_sources(build, archive));
+        // A clone uses the files of its original, and must not make them count as another project's.
+        let is_of_own_clone =
+            |spec: &ServiceSpec| spec.origin.clone_of.as_ref().is_some_and(|it| it.as_str() == self.project);
         let mut facts = DeployRestriction {
             project: self.project.clone(),
             allowed_images: self.allowed_images.clone(),
-            deployed: view.list_specs().cloned().collect(),
+            deployed: view.list_specs().filter(|spec| !is_of_own_clone(spec)).cloned().collect(),
             deleted: view
                 .nodes
                 .values()
@@ -72,8 +75,6 @@ impl ProjectKey {
             Err(_) if archive.is_none() => BTreeSet::new(),
             Err(error) => return Err(ApiError::from_error(&error)),
         };
-        let is_of_own_clone =
-            |spec: &ServiceSpec| spec.origin.clone_of.as_ref().is_some_and(|it| it.as_str() == self.project);
         let own = BTreeSet::from_iter(
             view.list_specs()
                 .filter(|spec| facts.includes(spec) || is_of_own_clone(spec))
