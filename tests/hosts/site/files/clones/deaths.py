@@ -102,6 +102,8 @@ def live_and_die(bed: Bed, number: int, stage: str, victim: str) -> None:
 
 
 def run(bed: Bed, count: int = 20) -> None:
+    # The guide waits for a standby copy of all data, and this project is tied to its host.
+    bed.run("quorate delete notes --purge --yes --wait")
     bed.grow()
     bed.await_whole()
     bed.find_container("web").query(BALLAST)
