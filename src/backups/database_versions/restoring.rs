@@ -16,6 +16,7 @@ use quorate_state::{DatabaseNeed, State};
 use super::server::{PassingFault, StackServer};
 use crate::BackupNode;
 use crate::choosing::{ChosenBackup, choose_backups};
+use crate::project_database::cloned_settings::copy_settings;
 use crate::project_database::loading::{DumpSource, LoadTarget, check_loadable, load_dump};
 use crate::project_database::stored_dumps::DatabaseDump;
 use crate::restic::Restic;
@@ -186,6 +187,12 @@ impl<'a> ChosenDump<'a> {
         let stored =
             find_stored(&facts, version).context("the server has not made a database for the backup")?;
         let target = LoadTarget { access: &access, database: &stored.database, major: facts.major };
+        if let Some((_, clone)) = node.state().find_clone_of(&slot.service)
+            && let Err(error) = copy_settings(node, &clone.order.original, &target)
+        {
+            // A clone of a backup is also wanted when the original's server is gone.
+            tracing::warn!(%slot, "its database has not got the settings of the original's: {error:#}");
+        }
         (self.caller.report_delay)(None);
         // A host that loses its power closes no connection, and TCP would give up only after a quarter of an hour.
         let is_wanted = || server.find_primary() == primary && (self.caller.is_wanted)();

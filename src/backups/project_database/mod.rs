@@ -5,6 +5,7 @@
 //! node's disk. Only the dump for a clone is a file (`dump_file`).
 
 mod client;
+pub(crate) mod cloned_settings;
 mod dump_file;
 mod dump_session;
 pub(crate) mod dumping;
