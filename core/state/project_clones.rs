@@ -73,6 +73,15 @@ fn refuse_key(key: RefusedKey) -> Rejection {
     refused(format!("{subject}{}", key.reason), key.remedy.clone()).with_key(key)
 }
 
+/// Other clones read such folders where they lie. A proof must not depend on the host, so it takes them from the backup.
+fn restore_read_folders(spec: &mut Arc<ServiceSpec>) {
+    if spec.stack.is_some()
+        && let Some(stack) = &mut Arc::make_mut(spec).stack
+    {
+        Arc::make_mut(stack).folders.iter_mut().for_each(|folder| folder.is_only_read = false);
+    }
+}
+
 impl CloneRequest {
     pub fn new(name: GroupName, original: GroupName, purpose: ClonePurpose) -> Self {
         let (data, lifetime, host, services, commit, postgres) = (None, None, None, None, None, None);
@@ -139,13 +148,16 @@ impl State {
         let order = self.plan_clone_order(request, now)?;
         let owner = self.find_project_slot(original);
         let backup = owner.as_ref().and_then(|slot| self.find_ordered_backup(slot, order.data));
-        let (services, commit) = match &request.services {
+        let (mut services, commit) = match &request.services {
             Some(services) => (services.clone(), request.commit.clone()),
             None => {
                 let release = self.find_cloned_release(original, backup)?;
                 (release.members.values().map(|member| member.spec.clone()).collect(), release.commit.clone())
             }
         };
+        if order.purpose == ClonePurpose::Proof {
+            services.iter_mut().for_each(restore_read_folders);
+        }
         self.check_destinations(original, &services)?;
         let policy = owner.as_ref().and_then(|slot| self.services.get(&slot.service)).map(|owner| {
             // The repository stays unnamed if the original's does, so that an operator's backups are found where they lie.

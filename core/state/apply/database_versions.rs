@@ -184,7 +184,8 @@ impl EntryApplier<'_> {
             None
         };
         self.update_versions(slot, |record| *record = after);
-        if let Some(text) = text {
+        // A clone keeps nothing, and has no other version than the empty one that its load has replaced.
+        if let Some(text) = text.filter(|_| self.state.find_clone_of(&slot.service).is_none()) {
             self.emit_data_note(slot, Severity::Warning, text);
         }
         Ok(Reply::Accepted)
