@@ -100,6 +100,12 @@ impl ProjectVariables {
         let deployed = list.candidate.as_ref().map_or(list.current, |candidate| candidate.number);
         let commit =
             list.items.into_iter().find(|release| release.number == deployed).and_then(|it| it.commit);
+        if newest_release.is_some() && crate::clones::is_clone(client, project).await {
+            return Err(ApiError::rejected_because(
+                format!("{project} is a clone, which gets its variables only from its deploys"),
+                format!("deploy its files again with --name {project} --data-from and --env-file"),
+            ));
+        }
         let released = match newest_release {
             Some(_) => Some(fetch_released_source(client, &group, None).await?.source),
             None if stored.is_some() => None,

@@ -163,7 +163,9 @@ async fn prepare_files(
     let text = match given {
         Some(GivenFiles::Foreign(files)) => {
             files.clone = Some(Box::new(request.clone()));
-            let checked = check_import(client, files, args, IntakeMode::Ignore, WantedNotes::None).await;
+            // The deploy that follows a rehearsal prints the notes.
+            let notes = if request.is_rehearsal { WantedNotes::None } else { WantedNotes::All };
+            let checked = check_import(client, files, args, IntakeMode::Ignore, notes).await;
             files.clone = None;
             prepared.commit = files.find_commit().unwrap_or_default();
             prepared.spec = checked?.0.store_files(client, &mut prepared).await?.0;
@@ -260,7 +262,7 @@ pub(crate) async fn plan_clone(client: &mut ApiClient, mut args: FileArgs) -> Re
         Some(GivenFiles::Foreign(mut files)) => {
             files.clone = Some(Box::new(request));
             let (checked, _) =
-                check_import(client, &mut files, &args, IntakeMode::Ignore, WantedNotes::None).await?;
+                check_import(client, &mut files, &args, IntakeMode::Ignore, WantedNotes::All).await?;
             checked.complete_plan(client, &files, args.build_flags()).await?.0
         }
         given => {
@@ -269,7 +271,8 @@ pub(crate) async fn plan_clone(client: &mut ApiClient, mut args: FileArgs) -> Re
             write_call!(client, ServiceServiceClient::plan_clone, request)?
         }
     };
-    print_plan(client.output, &plan, None)
+    let is_idle = plan.actions.is_empty() && plan.changes.is_empty();
+    print_plan(client.output, &plan, is_idle.then_some("nothing changes"))
 }
 
 /// Asks no question, since the data of a clone are copies that expire anyway.

@@ -18,7 +18,7 @@ use quorate_proto::{
     ConfigName, ConfigVersion, DeployCloneRequest, DeployServiceRequest, PlanResponse, PutConfigRequest,
     WriteOptions,
 };
-use quorate_view::ClusterView;
+use quorate_view::{CloneView, ClusterView};
 
 use super::builds::{BuildFlags, ProjectBuilds};
 use super::existing_data::{DataIntake, IntakeMode, has_node_here};
@@ -239,7 +239,18 @@ impl ImportedDeploy {
         let unedited = files.keep_unedited(&mut imported)?;
         files.record_configs(&imported);
         if let Some(clone) = &files.clone {
+            if wanted_notes != WantedNotes::None {
+                print_notes(&[notes, files.file_notes.clone()].concat());
+            }
             return Self::check_for_clone(client, imported, (**clone).clone(), flags).await;
+        }
+        let own_clone =
+            list_groups(&imported).into_iter().find_map(|group| fetched.view.find_clone(group.as_str()));
+        if let Some(CloneView { name, original, .. }) = own_clone {
+            return Err(ApiError::rejected_because(
+                format!("{name} is a clone of {original}, and these files would not be sealed"),
+                format!("add --data-from {original}, or first run `quorate delete {name}`"),
+            ));
         }
         if !is_here && edited_node.is_none() && imported.assumes_local_node() {
             // One of the notes names the paths, and says why each of them is not shipped.
