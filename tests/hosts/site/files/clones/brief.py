@@ -41,6 +41,7 @@ def run(bed: Bed) -> None:
         bed.commit_sql("alter table orders alter coupon set not null")
         rehearsal.check_stopped(bed, "NOT NULL over nulls", "contains null values")
     bed.demand(f"quorate delete {rehearsal.CLONE} --yes")
+    proof.back_up(bed, "shop")
     proof.prove(bed, "shop", "a sound backup")
     prove_read_folder(bed)
     bed.check_gone(seal.CLONE, rehearsal.CLONE)
