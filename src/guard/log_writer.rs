@@ -177,6 +177,7 @@ impl LogWriter {
                 options.read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOFOLLOW).open(entry.path());
             let path = entry.path().with_file_name(&key);
             match opened {
+                Ok(pipe) if is_abandoned(&entry.path(), &pipe) => remove_if_same(&entry.path(), &pipe),
                 Ok(pipe) if !is_new || fs::rename(entry.path(), &path).is_ok() => {
                     let log_folder = self.layout.logs_dir(&slot);
                     let open = OpenPipe { pipe, path, log_folder, noted_at: WallMs(0), lost_bytes: 0 };
@@ -240,6 +241,14 @@ fn mark_gap(open: &mut OpenPipe) -> io::Result<()> {
     Ok(())
 }
 
+/// True for an empty pipe that no process has open for writing, as after a loss of power. `poll` reports that only once a
+/// writer has come and gone since the pipe was opened, so such a pipe would otherwise stay for ever.
+fn is_abandoned(path: &Path, pipe: &File) -> bool {
+    drop(OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK | libc::O_NOFOLLOW).open(path));
+    let mut fds = [PollFd::new(pipe, PollFlags::IN)];
+    poll(&mut fds, Some(&Timespec::default())).is_ok() && fds[0].revents() == PollFlags::HUP
+}
+
 /// Unlinks a pipe, unless a later run has reused the name.
 fn remove_if_same(path: &Path, pipe: &File) {
     let inode = |metadata: io::Result<fs::Metadata>| metadata.ok().map(|metadata| metadata.ino());
@@ -251,6 +260,20 @@ fn remove_if_same(path: &Path, pipe: &File) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pipe_is_abandoned_only_without_a_writer_and_without_output() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("pipe");
+        make_pipe(&path).unwrap();
+        let reader = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(&path).unwrap();
+        assert!(is_abandoned(&path, &reader));
+        let mut writer = OpenOptions::new().write(true).open(&path).unwrap();
+        assert!(!is_abandoned(&path, &reader));
+        writer.write_all(b"last words").unwrap();
+        drop(writer);
+        assert!(!is_abandoned(&path, &reader));
+    }
 
     #[test]
     fn a_gap_is_marked_once_on_a_line_of_its_own() {
