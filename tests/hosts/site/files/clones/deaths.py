@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import scenes
 from bed import Bed
+from customers import Customers
 from hosts import SHARED, Failure, await_true, say, site, type_on
 
 # The two lengths have no common divisor, so no pair comes twice in 28 rounds.
@@ -122,4 +123,6 @@ def run(bed: Bed, count: int = 20) -> None:
     emails = web.query("select email from orders")
     bed.expect(len(emails) == 3 and all("@customer" in email for email in emails), f"production has the orders {emails}")
     web.query("drop table ballast")
-    scenes.await_healthy(bed.reader)
+    # The requests that failed while the shop's host was off count against it until good ones outweigh them.
+    with Customers():
+        scenes.await_healthy(bed.reader)
