@@ -1,4 +1,4 @@
-//! `quorate deploy --data-from`, and the deletion of a clone.
+//! Deploys and deletes the clones of projects.
 //!
 //! The files are translated and checked as those of the original. The node derives the clone from the result, so that
 //! nothing which a client sends can open the seal.
