@@ -7,6 +7,7 @@
 pub mod findings;
 pub mod pages;
 pub mod rehearsal;
+mod variables;
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,6 +16,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::variables::POSTGRES_VERSION_VARIABLE;
+pub(crate) use self::variables::{CLONE_VARIABLE, CLONE_VARIABLES, HOST_VARIABLE, REACH_VARIABLE};
 use crate::data_backup::BackupId;
 use crate::ids::{AssetName, GroupName, NameError};
 use crate::units::{DAY, Millis, WallMs};
@@ -28,18 +31,6 @@ pub const DEFAULT_LIFETIME: Millis = Millis(3 * DAY.0);
 pub const MAX_LIFETIME: Millis = Millis(366 * DAY.0);
 /// The entry of a folder's volume that has the folder's content. It may be a file.
 pub const FOLDER_CONTENT: &str = "content";
-/// Tells a new PostgreSQL which of the installed versions to use.
-pub const POSTGRES_VERSION_VARIABLE: &str = "QUORATE_POSTGRES_VERSION";
-/// The variable that has the name of the clone, so that an application can tell where it runs.
-pub(crate) const CLONE_VARIABLE: &str = "QUORATE_CLONE";
-/// The variable that has the clone's first host name.
-pub(crate) const HOST_VARIABLE: &str = "QUORATE_CLONE_HOST";
-/// The variable that lists what the clone may reach. A container learns their addresses when it starts, so it has to be
-/// replaced when the list changes.
-pub(crate) const REACH_VARIABLE: &str = "QUORATE_CLONE_MAY_REACH";
-/// They stand in the specs of a clone, which have to read back like any other.
-pub(crate) const CLONE_VARIABLES: [&str; 4] =
-    [CLONE_VARIABLE, HOST_VARIABLE, REACH_VARIABLE, POSTGRES_VERSION_VARIABLE];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClonePurpose {

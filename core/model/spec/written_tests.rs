@@ -293,7 +293,7 @@ fn the_examples_of_the_keys_are_taken() {
             one(&format!("name: shop.stack\nstack: {{}}\n{}", doc.example));
             continue;
         }
-        if doc.name() == "uses_database" {
+        if ["uses_database", "on_clone", "on_proof", "clone_may_reach"].contains(&doc.name()) {
             one(&format!("name: a\nexecutor: docker\nspec: {{image: a}}\n{}", doc.example));
             continue;
         }
