@@ -19,7 +19,8 @@ volumes: {rows: {}}"""
 
 def prove_read_folder(bed: Bed) -> None:
     """The check reads a file that only the backup still has."""
-    bed.demand(f"mkdir -p /srv/files/read; cd /srv/files; touch read/kept; echo '{READER}' >compose.yaml; quorate deploy . --wait")
+    bed.demand(f"mkdir -p /srv/files/read; cd /srv/files; touch read/kept; echo '{READER}' >compose.yaml")
+    bed.demand("quorate deploy /srv/files --wait")
     proof.back_up(bed, "files")
     bed.demand("rm /srv/files/read/kept")
     proof.prove(bed, "files", "a folder that the project only reads")
