@@ -24,7 +24,7 @@ use quorate_model::project_clone::{CloneData, ClonePurpose};
 use quorate_state::command::CloneAction;
 use quorate_state::{CloneStage, State};
 
-use self::setbacks::{Setback, Setbacks};
+use self::setbacks::{Setback, SetbackCounter};
 use self::task::CloneTask;
 use crate::BackupNode;
 use crate::database_versions::restoring::make_version_live;
@@ -64,7 +64,7 @@ pub fn fetch_clone_data(node: &dyn BackupNode, order: &PrepareData) -> anyhow::R
     let report_delay = |why| node.explain_wait(&id, why);
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
     let task = CloneTask { node, order, folder: work_root(node.layout()).join(&entry), caller };
-    let mut setbacks = Setbacks::default();
+    let mut setbacks = SetbackCounter::default();
     loop {
         ensure!(is_wanted(), "it is no longer wanted");
         let error = match attempt(&task, clone.order.purpose) {

@@ -38,14 +38,14 @@ impl Setback {
 }
 
 #[derive(Default)]
-pub(super) struct Setbacks {
+pub(super) struct SetbackCounter {
     failures: u32,
     interruptions: u32,
     /// The first and the last fault of the current series of passing ones.
     passing: Option<(Instant, Instant)>,
 }
 
-impl Setbacks {
+impl SetbackCounter {
     /// Returns the time of the next attempt, or `None` if the clone has failed.
     pub(super) fn plan_retry(&mut self, setback: Setback, now: Instant) -> Option<Instant> {
         let series = self.passing.take();
@@ -80,7 +80,7 @@ mod tests {
     fn a_clone_fails_at_its_second_lasting_fault_or_after_minutes_of_passing_ones() {
         let start = Instant::now();
         let retries = |series: &[(Setback, u64)]| {
-            let mut setbacks = Setbacks::default();
+            let mut setbacks = SetbackCounter::default();
             let mut retry = |(setback, at)| setbacks.plan_retry(setback, start + Duration::from_secs(at));
             Vec::from_iter(series.iter().map(|step| retry(*step).is_some()))
         };
