@@ -1,4 +1,4 @@
-//! Builds Caddy's configuration. It holds no endpoint, no certificate and no plain name, so that it rarely changes.
+//! Builds Caddy's configuration. It holds no endpoint, no certificate and no plain name or its password, so that it rarely changes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,11 +98,8 @@ impl CaddyWiring {
         for (route, name, service) in
             list_own_routes(routes).into_iter().filter(|(route, ..)| is_secure || !route.has_name())
         {
-            // Refused lines must not cause a reload. The hop decides whether their service stays open.
-            if route.path.is_empty()
-                && service.basic_auth.is_none()
-                && !matches!(extras.get(name), Some(Some(_)))
-            {
+            // Neither a password nor refused lines may cause a reload. The hop decides whether their service is open.
+            if route.path.is_empty() && !matches!(extras.get(name), Some(Some(_))) {
                 continue;
             }
             let handlers = self.build_service(routes, name, service, extras);
@@ -288,6 +285,13 @@ mod tests {
         let own = list_own_routes(&routes);
         assert_eq!(Vec::from_iter(own.iter().map(|(route, ..)| &route.host)), ["b.a.example", "*.a.example"]);
         assert_eq!(match_route(own[1].0, &routes, true)["not"], json!([{"host": ["c.a.example"]}]));
+    }
+
+    #[test]
+    fn a_new_name_with_a_password_does_not_change_the_configuration() {
+        let mut routes = make_routes(&[("clone", "pr12.shop.example"), ("shop", "shop.example")]);
+        routes.services.values_mut().next().unwrap().basic_auth = Some(Vec::new());
+        assert_eq!(configure(&make_routes(&[("shop", "shop.example")])), configure(&routes));
     }
 
     #[test]

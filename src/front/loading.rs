@@ -59,10 +59,10 @@ impl CaddyLoader {
                     routing.closed.insert(name.clone());
                 }
             }
-            let unguarded = routes.services.iter().filter(|(name, service)| {
-                service.basic_auth.is_none() && matches!(self.accepted.get(*name), Some(None))
-            });
-            routing.unguarded = unguarded.map(|(name, _)| name.clone()).collect();
+            let without_lines =
+                routes.services.keys().filter(|name| matches!(self.accepted.get(*name), Some(None)));
+            (routing.unguarded, routing.with_only_password) =
+                without_lines.cloned().partition(|name| routes.services[name].basic_auth.is_none());
             let stalling = self.accepted.iter().filter(|(_, handler)| {
                 !self.wiring.version.flushes_encoders()
                     && handler.as_ref().is_some_and(|lines| has_handler(lines, "encode"))

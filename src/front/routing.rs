@@ -1,12 +1,12 @@
 //! Decides which service a request belongs to.
 //!
 //! A reload of Caddy closes idle connections and resets some new ones. So Caddy's configuration lists only the routes that
-//! have a path, a password or extra lines. For every other request, Caddy passes the host name on.
+//! have a path or extra lines, with their passwords. For every other request, Caddy passes the host name on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use quorate_model::front::{FrontRoutes, RoutedService};
+use quorate_model::front::{FrontLogin, FrontRoutes, RoutedService};
 use quorate_model::ids::ServiceName;
 
 /// What Caddy has found out about a request. Caddy writes the kind, so a visitor cannot choose it.
@@ -63,7 +63,9 @@ pub(crate) enum FrontDestination<'a> {
     Service(&'a RoutedService),
     /// To HTTPS on this name.
     Redirect(String),
-    /// The request has not passed the service's password or extra lines.
+    /// The request needs the password of one of these users.
+    NeedsPassword(&'a [FrontLogin]),
+    /// The request has passed by a password or extra lines that are Caddy's to apply.
     Closed,
     Unknown,
 }
@@ -75,6 +77,8 @@ pub(crate) struct FrontRouting {
     pub(crate) is_stale: bool,
     /// The services without a password or extra lines at the last load. They stay open while their first lines are checked or refused.
     pub(crate) unguarded: BTreeSet<ServiceName>,
+    /// The same for the services that had only a password. They stay open only as long as they keep one.
+    pub(crate) with_only_password: BTreeSet<ServiceName>,
     /// The services whose present protection Caddy has not loaded.
     pub(crate) closed: BTreeSet<ServiceName>,
     /// The services that ran, or were about to, when the routes were last current.
@@ -115,16 +119,17 @@ impl FrontRouting {
         self.routes = routes;
     }
 
-    /// Also returns the service for which the request is counted.
+    /// Also returns the service for which the request is counted. `login` is the one whose password the hop has checked.
     pub(crate) fn find_destination(
         &self,
         target: RequestTarget<'_>,
+        login: Option<&FrontLogin>,
     ) -> (Option<&ServiceName>, FrontDestination<'_>) {
         let (host, is_secure) = match target {
             RequestTarget::Host { name, is_secure } => (name.to_ascii_lowercase(), is_secure),
             RequestTarget::Service { name, has_password } => {
                 let name = self.by_name.get(name);
-                return (name, self.find_service(name, true, has_password));
+                return (name, self.find_routed_service(name, has_password));
             }
             RequestTarget::Closed { name } => return (self.by_name.get(name), FrontDestination::Closed),
             RequestTarget::Health => return (None, FrontDestination::Unknown),
@@ -142,24 +147,40 @@ impl FrontRouting {
         {
             return (name, FrontDestination::Redirect(bare.to_owned()));
         }
-        (name, self.find_service(name, false, false))
+        (name, self.find_service_of_host(name, login))
     }
 
-    fn find_service(
+    /// For a request that has come through the service's own route in Caddy.
+    fn find_routed_service(&self, name: Option<&ServiceName>, has_password: bool) -> FrontDestination<'_> {
+        let Some((name, service)) = name.and_then(|name| self.routes.services.get_key_value(name)) else {
+            return FrontDestination::Unknown;
+        };
+        if self.closed.contains(name) || (service.basic_auth.is_some() && !has_password) {
+            return FrontDestination::Closed;
+        }
+        FrontDestination::Service(service)
+    }
+
+    fn find_service_of_host(
         &self,
         name: Option<&ServiceName>,
-        is_own_route: bool,
-        has_password: bool,
+        login: Option<&FrontLogin>,
     ) -> FrontDestination<'_> {
         let Some((name, service)) = name.and_then(|name| self.routes.services.get_key_value(name)) else {
             return FrontDestination::Unknown;
         };
-        let lacks_password = service.basic_auth.is_some() && !has_password;
-        let lacks_lines = service.caddy_lines.is_some() && !is_own_route && !self.unguarded.contains(name);
-        if self.closed.contains(name) || lacks_password || lacks_lines {
+        let stays_open = self.unguarded.contains(name)
+            || (self.with_only_password.contains(name) && service.basic_auth.is_some());
+        if self.closed.contains(name) || (service.caddy_lines.is_some() && !stays_open) {
             return FrontDestination::Closed;
         }
-        FrontDestination::Service(service)
+        match &service.basic_auth {
+            // A held request is admitted again, and its password may have been withdrawn meanwhile.
+            Some(logins) if login.is_none_or(|login| !logins.contains(login)) => {
+                FrontDestination::NeedsPassword(logins)
+            }
+            _ => FrontDestination::Service(service),
+        }
     }
 }
 
@@ -196,7 +217,7 @@ mod tests {
     fn find<'a>(routing: &'a FrontRouting, target: &str) -> FrontDestination<'a> {
         let parsed = RequestTarget::parse(target).unwrap();
         assert_eq!(parsed.to_string(), target);
-        routing.find_destination(parsed).1
+        routing.find_destination(parsed, None).1
     }
 
     fn find_port(routing: &FrontRouting, target: &str) -> Option<u16> {
@@ -237,18 +258,32 @@ mod tests {
     }
 
     #[test]
-    fn a_service_with_a_password_is_reached_only_by_its_own_route() {
+    fn a_service_with_a_password_is_reached_only_after_a_check() {
         let shop: ServiceName = "shop".parse().unwrap();
         let mut routes = make_routes(&[("shop", "shop.example")]);
         routes.services.get_mut(&shop).unwrap().basic_auth = Some(Vec::new());
         let mut routing = FrontRouting::default();
         routing.set_routes(routes);
         assert_eq!(find(&routing, "service:shop"), FrontDestination::Closed);
-        assert_eq!(find(&routing, "https:shop.example"), FrontDestination::Closed);
+        assert_eq!(find(&routing, "https:shop.example"), FrontDestination::NeedsPassword(&[]));
         assert_eq!(find_port(&routing, "https:shop.example."), None);
         assert_eq!(find(&routing, "https:password:shop"), FrontDestination::Unknown);
         assert_eq!(find_port(&routing, "password:shop"), Some(1));
         routing.closed.insert(shop);
         assert_eq!(find(&routing, "password:shop"), FrontDestination::Closed);
+    }
+
+    #[test]
+    fn lines_that_replace_a_password_close_the_service_until_they_are_loaded() {
+        let shop: ServiceName = "shop".parse().unwrap();
+        let mut routing =
+            FrontRouting { with_only_password: [shop.clone()].into(), ..FrontRouting::default() };
+        let mut routes = make_routes(&[("shop", "shop.example")]);
+        routes.services.get_mut(&shop).unwrap().caddy_lines = Some("forward_auth login:80".to_owned());
+        routing.set_routes(routes.clone());
+        assert_eq!(find(&routing, "https:shop.example"), FrontDestination::Closed);
+        routes.services.get_mut(&shop).unwrap().basic_auth = Some(Vec::new());
+        routing.set_routes(routes);
+        assert_eq!(find(&routing, "https:shop.example"), FrontDestination::NeedsPassword(&[]));
     }
 }

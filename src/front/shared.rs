@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::access_log::AccessLog;
 use crate::counting::RequestCounter;
-use crate::hop::ServicePools;
+use crate::hop::{PasswordChecker, ServicePools};
 use crate::open_requests::OpenRequests;
 use crate::routing::FrontRouting;
 
@@ -41,6 +41,7 @@ pub(crate) struct SharedFront {
     pub(crate) routes: watch::Sender<Arc<FrontRoutes>>,
     pub(crate) ability: watch::Sender<FrontAbility>,
     pub(crate) pools: ServicePools,
+    pub(crate) passwords: PasswordChecker,
     pub(crate) open_requests: OpenRequests,
     pub(crate) counter: RequestCounter,
     pub(crate) access_log: AccessLog,

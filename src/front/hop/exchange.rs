@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::{Body, Incoming};
-use hyper::header::{ACCEPT_ENCODING, CONNECTION, CONTENT_ENCODING, HeaderValue, TE};
+use hyper::header::{
+    ACCEPT_ENCODING, AUTHORIZATION, CONNECTION, CONTENT_ENCODING, HeaderMap, HeaderValue, TE,
+};
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
-use quorate_model::front::ANSWER_TIMEOUT;
+use quorate_model::front::{ANSWER_TIMEOUT, FrontLogin};
 use tokio::io::{AsyncWriteExt, copy, split};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
@@ -29,7 +31,7 @@ use super::visit::Visit;
 use super::{CLOSING_HEADER, TARGET_HEADER};
 use crate::counting::AnswerSource;
 use crate::routing::{FrontDestination, RequestTarget};
-use crate::shared::FrontAbility;
+use crate::shared::{FrontAbility, SharedFront};
 
 pub(super) const HOLD_LIMIT: Duration = Duration::from_secs(60);
 /// A request that waits checks this often whether it still should.
@@ -64,7 +66,10 @@ pub(super) async fn answer(link: Arc<CaddyLink>, mut request: Request<Incoming>)
         Some(_) if !has_query => FrontAnswer::LongAddress.respond(visit),
         Some(_) if request.method() == Method::CONNECT => FrontAnswer::Tunnel.respond(visit),
         Some(target) => {
-            Exchange { link: &link, target, number: front.pools.draw_number(), visit }.run(request).await
+            let login = check_password(front, target, request.headers()).await;
+            Exchange { link: &link, target, login, number: front.pools.draw_number(), visit }
+                .run(request)
+                .await
         }
         None => FrontAnswer::UnknownName.respond(visit),
     };
@@ -76,6 +81,22 @@ pub(super) async fn answer(link: Arc<CaddyLink>, mut request: Request<Incoming>)
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response
+}
+
+/// Returns the login of a request whose password Caddy has left to the hop.
+async fn check_password(
+    front: &SharedFront,
+    target: RequestTarget<'_>,
+    headers: &HeaderMap,
+) -> Option<FrontLogin> {
+    if !headers.contains_key(AUTHORIZATION) {
+        return None;
+    }
+    let (service, logins) = match front.routing.borrow().find_destination(target, None) {
+        (Some(service), FrontDestination::NeedsPassword(logins)) => (service.clone(), logins.to_vec()),
+        _ => return None,
+    };
+    front.passwords.find_login(&service, &logins, headers).await
 }
 
 /// What the routes say of a request's service at one moment.
@@ -98,6 +119,7 @@ struct InstanceAnswer {
 struct Exchange<'a> {
     link: &'a CaddyLink,
     target: RequestTarget<'a>,
+    login: Option<FrontLogin>,
     number: LineNumber,
     visit: Visit,
 }
@@ -166,7 +188,7 @@ impl Exchange<'_> {
     fn admit(&mut self) -> Result<ServiceAdmission, FrontAnswer> {
         let front = &self.link.front;
         let routing = front.routing.borrow();
-        let (name, destination) = routing.find_destination(self.target);
+        let (name, destination) = routing.find_destination(self.target, self.login.as_ref());
         if self.visit.service.as_ref() != name {
             self.visit.service = name.cloned();
         }
@@ -174,6 +196,7 @@ impl Exchange<'_> {
             FrontDestination::Service(service) => service,
             FrontDestination::Redirect(name) => return Err(FrontAnswer::Redirect(name)),
             FrontDestination::Closed => return Err(FrontAnswer::Closed),
+            FrontDestination::NeedsPassword(_) => return Err(FrontAnswer::NeedsPassword),
             FrontDestination::Unknown => return Err(FrontAnswer::UnknownName),
         };
         // A probe passes, so that the operator learns whether the site would work.

@@ -10,6 +10,7 @@ mod exchange;
 mod headers;
 mod pace;
 mod pages;
+mod passwords;
 mod pool;
 mod server;
 #[cfg(test)]
@@ -19,6 +20,7 @@ mod visit;
 
 pub(crate) use self::connection::HopProtocol;
 pub(crate) use self::pace::DIAL_LIMIT;
+pub(crate) use self::passwords::PasswordChecker;
 pub(crate) use self::pool::ServicePools;
 pub(crate) use self::server::serve_hop;
 

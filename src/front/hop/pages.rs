@@ -1,7 +1,7 @@
 //! The answers that the front gives itself.
 
 use hyper::body::Bytes;
-use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER};
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::{Response, StatusCode};
 
 use super::download::Download;
@@ -11,6 +11,8 @@ use super::{FAILURE_HEADER, HEALTH_HEADER};
 use crate::counting::AnswerSource;
 
 const RETRY_SECONDS: HeaderValue = HeaderValue::from_static("30");
+/// The realm is Caddy's, so that a browser keeps its password if a route passes from one to the other.
+const PASSWORD_CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"restricted\"");
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FrontAnswer {
@@ -20,6 +22,7 @@ pub(super) enum FrontAnswer {
     Redirect(String),
     UnknownName,
     Closed,
+    NeedsPassword,
     Maintenance,
     NoInstance,
     Overloaded,
@@ -44,6 +47,7 @@ impl FrontAnswer {
             Self::Redirect(_) => (StatusCode::PERMANENT_REDIRECT, ""),
             Self::UnknownName => (UNAVAILABLE, "No service has this host name."),
             Self::Closed => (UNAVAILABLE, "The settings for this host name are not loaded."),
+            Self::NeedsPassword => (StatusCode::UNAUTHORIZED, "This site needs a user and a password."),
             Self::Maintenance => (UNAVAILABLE, "This site is down for maintenance."),
             Self::NoInstance => (UNAVAILABLE, "No instance of this service is healthy."),
             Self::Overloaded => (UNAVAILABLE, "Too many requests are waiting."),
@@ -89,11 +93,14 @@ impl FrontAnswer {
         match self {
             Self::Healthy => drop(headers.insert(HEALTH_HEADER, HeaderValue::from_static("serving"))),
             Self::Maintenance => drop(headers.insert(RETRY_AFTER, RETRY_SECONDS)),
+            Self::NeedsPassword => drop(headers.insert(WWW_AUTHENTICATE, PASSWORD_CHALLENGE)),
             Self::NoAnswer | Self::InstanceSilent => set_mark(headers, FAILURE_HEADER),
             _ => {}
         }
         match self {
             Self::VisitorGone => {}
+            // Every browser gets this answer once, and it says nothing about the service.
+            Self::NeedsPassword => visit.service = None,
             Self::Maintenance => visit.set_answer(status, AnswerSource::Maintenance),
             _ => visit.set_answer(status, AnswerSource::Front),
         }

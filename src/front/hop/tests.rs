@@ -11,6 +11,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::time::{Instant, sleep};
 
 use super::exchange::HOLD_LIMIT;
+use super::passwords::make_login;
 use super::upload::UPLOAD_SILENCE;
 use super::{HopProtocol, serve_hop};
 use crate::routing::make_routes;
@@ -96,6 +97,34 @@ async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> String {
 
 async fn read_status(stream: &mut UnixStream) -> String {
     read_head(stream).await[9..12].to_owned()
+}
+
+#[tokio::test]
+async fn only_a_password_that_is_still_valid_reaches_the_application() {
+    // The user ann with the password a.
+    const AS_ANN: &str = "Authorization: Basic YW5uOmE=\r\n\r\n";
+    let hop = Hop::start();
+    let ask_for = |password, holds| {
+        hop.route(|service| {
+            service.basic_auth = Some(vec![make_login("ann", password)]);
+            service.holds = holds;
+            service.endpoints.retain(|_| !holds);
+        });
+    };
+    ask_for("a", false);
+    let refusal = read_head(&mut hop.send("GET /anonymous", "\r\n").await).await.to_lowercase();
+    assert!(refusal.starts_with("http/1.1 401") && refusal.contains("www-authenticate: basic "), "{refusal}");
+    assert_eq!(hop.read_counts(), RequestCounts::default());
+    let mut visitor = hop.send("GET /private", AS_ANN).await;
+    let (mut instance, line) = hop.accept().await;
+    assert_eq!(line, "GET /private HTTP/1.1");
+    instance.write_all(EMPTY_ANSWER).await.unwrap();
+    assert_eq!(read_status(&mut visitor).await, "200");
+
+    ask_for("a", true);
+    let mut held = hop.send("GET /held", AS_ANN).await;
+    ask_for("b", false);
+    assert_eq!(read_status(&mut held).await, "401");
 }
 
 #[tokio::test]
