@@ -341,6 +341,8 @@ fn offer_other_data(
     } else if ctx.state.is_gone_for_good(node)
         && standbys.is_empty()
         && ctx.state.backup_policy(slot).is_some()
+        // A clone only reads its original's backups, and refuses a restore.
+        && ctx.state.find_clone_of(&slot.service).is_none()
     {
         DataRemedy::Restore(slot.clone())
     } else {

@@ -367,7 +367,8 @@ impl DataView {
     /// The backup to try if a stack cannot start on the one that it waits for, which may lack a folder.
     pub(crate) fn find_fallback_backup(&self) -> Option<&DataBackupView> {
         let is_stack = self.service.stack_name() != self.service.as_str();
-        let awaited = self.backups.as_ref()?.restoring.as_ref().filter(|_| self.waits && is_stack)?;
+        let backups = self.backups.as_ref().filter(|backups| !backups.is_of_clone)?;
+        let awaited = backups.restoring.as_ref().filter(|_| self.waits && is_stack)?;
         let mut older = self.list_backups().iter().skip_while(|backup| backup.id != awaited.id).skip(1);
         older.find(|backup| backup.count_bytes() > 0)
     }
