@@ -303,7 +303,8 @@ impl State {
         Ok(())
     }
 
-    fn choose_clone_data(
+    /// Returns the data that a new clone of this project would get, and their moment.
+    pub fn choose_clone_data(
         &self,
         original: &GroupName,
         wanted: WantedCloneData,

@@ -106,8 +106,15 @@ impl PlannedClone {
         let purpose = if request.is_rehearsal { ClonePurpose::Rehearsal } else { ClonePurpose::Copy };
         let has_server =
             state.list_clone_services(&name).iter().any(|service| service.spec.database.is_some());
+        let data = parse_wanted_data(request)?;
+        if request.is_refresh {
+            // A refresh erases the clone's present data, so whatever would refuse the new ones has to be known before.
+            let chosen = state.choose_clone_data(&original, data.unwrap_or_default(), cluster_now());
+            let checked = chosen.and_then(|_| state.choose_clone_node(&original));
+            checked.map_err(|refusal| write::rejection_error(&refusal, state.revision))?;
+        }
         let wanted = CloneRequest {
-            data: parse_wanted_data(request)?.filter(|_| !request.is_refresh),
+            data: data.filter(|_| !request.is_refresh),
             lifetime: (request.lifetime_ms > 0).then_some(Millis(request.lifetime_ms)),
             host: (!request.host.is_empty()).then(|| request.host.to_ascii_lowercase()),
             services,
