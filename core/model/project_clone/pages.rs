@@ -89,14 +89,15 @@ impl PageDifference {
     }
 }
 
-/// Returns the number of pages, and the worst difference of each page that has one. Broken pages come first.
-pub fn compare_pages(
-    requests: &[PageRequest],
-    before: &[PageStatus],
-    after: &[PageStatus],
-) -> (u32, Vec<PageDifference>) {
+/// The answers of one release.
+pub type PageAnswers = BTreeMap<PageRequest, PageStatus>;
+
+/// Returns the number of pages that both releases were asked for, and the worst difference of each page that has one.
+/// Broken pages come first.
+pub(super) fn compare_pages(before: &PageAnswers, after: &PageAnswers) -> (u32, Vec<PageDifference>) {
     let mut pages: BTreeMap<(&str, String), Option<PageDifference>> = BTreeMap::new();
-    for ((request, &before), &after) in requests.iter().zip(before).zip(after) {
+    for (request, &before) in before {
+        let Some(&after) = after.get(request) else { continue };
         let worst = pages.entry((&request.service, request.name())).or_default();
         let difference = PageDifference { page: request.name(), before, after };
         if before != after && worst.as_ref().is_none_or(|known| !known.is_broken() && difference.is_broken())
@@ -144,7 +145,9 @@ mod tests {
         let requests = ["/", "/about", "/orders/1", "/orders/2", "/old"].map(request);
         let before = [Some(200), Some(200), Some(200), Some(200), Some(500)];
         let after = [Some(200), Some(301), Some(404), None, Some(503)];
-        let (count, differences) = compare_pages(&requests, &before, &after);
+        let [before, after] = [before, after]
+            .map(|statuses| PageAnswers::from_iter(requests.clone().into_iter().zip(statuses)));
+        let (count, differences) = compare_pages(&before, &after);
         let found = Vec::from_iter(differences.iter().map(|it| (it.page.as_str(), it.is_broken())));
         assert_eq!(
             (count, found),

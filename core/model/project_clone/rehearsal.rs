@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::findings::{StepCost, TableLock};
-use super::pages::{PageDifference, PageStatus};
+use super::pages::{MAX_PAGES, PageAnswers, PageDifference, PageStatus, compare_pages};
 use crate::ids::{GroupName, ServiceName};
 use crate::text::clean_line;
 use crate::units::{Millis, WallMs};
@@ -42,6 +42,15 @@ pub enum WayBack {
     BreaksPages(Vec<PageDifference>),
 }
 
+impl WayBack {
+    /// Judges a present release that has started again, by its answers before and after the new one.
+    pub fn of_pages(before: &PageAnswers, after: &PageAnswers) -> Self {
+        let (_, mut differences) = compare_pages(before, after);
+        differences.retain(PageDifference::is_broken);
+        if differences.is_empty() { Self::Works } else { Self::BreaksPages(differences) }
+    }
+}
+
 /// Such as `0.4 s`, `38 s` or `4 min 10 s`.
 pub fn describe_span(span: Millis) -> String {
     match (span.0 + 500) / 1_000 {
@@ -56,6 +65,16 @@ fn describe_status(status: PageStatus) -> String {
 }
 
 impl Rehearsal {
+    /// Records how the new release answers, and returns why it must not be deployed. A service that it removes or renames
+    /// is not among `after`, and has broken nothing.
+    pub fn judge_pages(&mut self, before: &PageAnswers, after: &PageAnswers) -> Option<String> {
+        (self.pages, self.differences) = compare_pages(before, after);
+        self.differences.truncate(MAX_PAGES);
+        let broken = self.differences.iter().filter(|it| it.is_broken());
+        let broken = Vec::from_iter(broken.map(|it| it.page.as_str()));
+        (!broken.is_empty()).then(|| format!("the new release breaks {}", broken.join(", ")))
+    }
+
     /// True if the release has passed, but somebody should know of a cost before it is deployed.
     pub fn has_warnings(&self) -> bool {
         !matches!(self.way_back, WayBack::Works | WayBack::NotTried)
@@ -133,7 +152,24 @@ pub fn describe_step(project: &GroupName, cost: &StepCost) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::pages::PageRequest;
     use super::*;
+
+    #[test]
+    fn a_broken_page_stops_the_release_and_a_removed_service_does_not() {
+        let answer = |service: &str, path: &str, status| {
+            let host = "shop.example".to_owned();
+            (PageRequest { service: service.to_owned(), host, path: path.to_owned() }, Some(status))
+        };
+        let before = PageAnswers::from([answer("web", "/cart", 200), answer("blog", "/news", 200)]);
+        let mut rehearsal = Rehearsal::default();
+        assert_eq!(rehearsal.judge_pages(&before, &[answer("web", "/cart", 200)].into()), None);
+        assert_eq!((rehearsal.pages, rehearsal.differences.len()), (1, 0));
+        let broken = PageAnswers::from([answer("web", "/cart", 500)]);
+        assert_eq!(rehearsal.judge_pages(&before, &broken).unwrap(), "the new release breaks GET /cart");
+        assert_eq!(WayBack::of_pages(&before, &before), WayBack::Works);
+        assert_eq!(WayBack::of_pages(&before, &broken), WayBack::BreaksPages(rehearsal.differences));
+    }
 
     #[test]
     fn wording_of_a_rehearsal_with_a_long_lock_and_a_broken_page() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_cockpit::change_words::shorten_member;
-use quorate_model::project_clone::pages::{PageCounts, PageRequest, PageStatus};
+use quorate_model::project_clone::pages::{PageAnswers, PageCounts, PageRequest, PageStatus};
 use quorate_model::routes::{choose_sample_name, list_routes};
 use quorate_proto::error::ApiError;
 use quorate_proto::service_service_client::ServiceServiceClient;
@@ -65,7 +65,7 @@ pub(super) async fn request_pages(
     client: &mut ApiClient,
     clone: &DeployCloneRequest,
     pages: &[PageRequest],
-) -> Result<Vec<PageStatus>, ApiError> {
+) -> Result<PageAnswers, ApiError> {
     let mut statuses: Vec<PageStatus> = Vec::new();
     for page in pages {
         let earlier = pages.iter().zip(&statuses).filter(|(other, _)| other.service == page.service);
@@ -79,5 +79,5 @@ pub(super) async fn request_pages(
         let status = write_call!(client, ServiceServiceClient::request_clone_page, request)?.status;
         statuses.push(u16::try_from(status).ok().filter(|status| *status > 0));
     }
-    Ok(statuses)
+    Ok(pages.iter().cloned().zip(statuses).collect())
 }

@@ -10,7 +10,7 @@ use quorate_host::system::wall_now;
 use quorate_model::ids::{GroupName, ServiceName};
 use quorate_model::project_clone::ClonePurpose;
 use quorate_model::project_clone::findings::CloneFindings;
-use quorate_model::project_clone::pages::{PageDifference, PageRequest, PageStatus, compare_pages};
+use quorate_model::project_clone::pages::{PageAnswers, PageRequest};
 use quorate_model::project_clone::rehearsal::{Rehearsal, WayBack, describe_span};
 use quorate_model::spec::ServiceSpec;
 use quorate_model::units::Millis;
@@ -203,21 +203,17 @@ impl RehearsalRun {
         let second = submit_clone(client, &self.clone, files).await?.write.unwrap_or_default();
         let outcome = self.await_outcome(client, &second, self.wait.timeout).await?;
         let after = match outcome {
-            Ok(()) => request_pages(client, &self.clone, &pages).await?,
-            Err(_) => Vec::new(),
+            Ok(()) => {
+                let kept = self.list_kept_services(client).await?;
+                let served = Vec::from_iter(pages.iter().filter(|it| kept.contains(&it.service)).cloned());
+                request_pages(client, &self.clone, &served).await?
+            }
+            Err(_) => PageAnswers::new(),
         };
         self.collect_findings(client, second.release).await?;
         let (Ok(()), Some(before)) = (&outcome, before) else { return Ok(outcome.err()) };
-        let kept = self.list_kept_services(client).await?;
-        let (count, mut differences) =
-            compare_pages(&pages, &before, &forgive_removed(&pages, &before, after, &kept));
-        differences.truncate(quorate_model::project_clone::pages::MAX_PAGES);
-        (self.result.pages, self.result.differences) = (count, differences);
-        let broken = Vec::from_iter(
-            self.result.differences.iter().filter(|it| it.is_broken()).map(|it| it.page.as_str()),
-        );
-        if !broken.is_empty() {
-            return Ok(Some(format!("the new release breaks {}", broken.join(", "))));
+        if let Some(why) = self.result.judge_pages(&before, &after) {
+            return Ok(Some(why));
         }
         if second.release > 0 {
             self.result.way_back = self.try_way_back(client, first.release, &pages, &before).await?;
@@ -290,7 +286,7 @@ impl RehearsalRun {
         client: &mut ApiClient,
         release: u64,
         pages: &[PageRequest],
-        before: &[PageStatus],
+        before: &PageAnswers,
     ) -> Result<WayBack, ApiError> {
         self.announce(
             client,
@@ -312,10 +308,7 @@ impl RehearsalRun {
         if let Err(why) = self.await_outcome(client, &answer, self.wait.timeout).await? {
             return Ok(WayBack::DoesNotStart(why));
         }
-        let (_, mut differences) =
-            compare_pages(pages, before, &request_pages(client, &self.clone, pages).await?);
-        differences.retain(PageDifference::is_broken);
-        Ok(if differences.is_empty() { WayBack::Works } else { WayBack::BreaksPages(differences) })
+        Ok(WayBack::of_pages(before, &request_pages(client, &self.clone, pages).await?))
     }
 
     fn to_json(&self) -> Value {
@@ -348,19 +341,4 @@ impl RehearsalRun {
         client.expected_plan = expected_plan;
         self.to_json()
     }
-}
-
-/// A service that the new release removes or renames gives no answer, and has broken nothing by that.
-fn forgive_removed(
-    pages: &[PageRequest],
-    before: &[PageStatus],
-    mut after: Vec<PageStatus>,
-    kept: &[String],
-) -> Vec<PageStatus> {
-    for ((page, before), after) in pages.iter().zip(before).zip(&mut after) {
-        if !kept.contains(&page.service) {
-            *after = before.and(Some(404));
-        }
-    }
-    after
 }

@@ -25,14 +25,14 @@ const ANSWER_MARGIN: Duration = Duration::from_secs(5);
 static TURNS: Semaphore = Semaphore::const_new(2);
 
 /// The inner error is the reason for which the node would refuse. The outer one says why it could not check.
-type Rehearsal = anyhow::Result<Result<FoundBackup, String>>;
+type TriedRestore = anyhow::Result<Result<FoundBackup, String>>;
 
 pub(crate) async fn ask_node(
     context: &Arc<NodeContext>,
     node: NodeId,
     slot: SlotId,
     change: DataChange,
-) -> Rehearsal {
+) -> TriedRestore {
     if node == *context.node_id() {
         return rehearse(context.clone(), slot, change).await;
     }
@@ -52,7 +52,7 @@ pub(crate) async fn answer_call(context: Arc<NodeContext>, packet: &Packet) -> R
     Ok(encode_packet(&outcome.map_err(|error| Status::unavailable(format!("{error:#}")))?))
 }
 
-async fn rehearse(context: Arc<NodeContext>, slot: SlotId, change: DataChange) -> Rehearsal {
+async fn rehearse(context: Arc<NodeContext>, slot: SlotId, change: DataChange) -> TriedRestore {
     let deadline = Instant::now() + TIME_LIMIT;
     let turn = timeout(TIME_LIMIT, TURNS.acquire()).await.context("it is busy with other checks")??;
     let check = move || {
