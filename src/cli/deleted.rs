@@ -196,6 +196,7 @@ async fn delete_several(
     } else {
         answer.notes.extend(names.iter().filter_map(|name| describe_deletion(&view, name)));
     }
+    answer.notes.extend(crate::clones::describe_left_clones(&view, &names));
     let data = if args.purge { " with all their data" } else { "" };
     let what = format!("deleting {}{data}", batch.names.join(", "));
     let report = WriteReport::of_services(&what, &answer);

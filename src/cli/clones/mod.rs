@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_model::data_backup::WantedBackup;
-use quorate_model::ids::Revision;
+use quorate_model::ids::{Revision, ServiceName};
 use quorate_model::spec::ServiceSpec;
 use quorate_model::units::Millis;
 use quorate_proto::error::ApiError;
@@ -20,7 +20,7 @@ use quorate_proto::{
     DeployCloneRequest, DeployCloneResponse, DeployServiceRequest, ServiceRequest, ViewSelection,
 };
 
-use quorate_view::{ClonePhase, ClusterView};
+use quorate_view::{ClonePhase, CloneView, ClusterView};
 use serde_json::json;
 
 use crate::batch::{BatchVerb, ServiceBatch};
@@ -273,6 +273,17 @@ pub(crate) async fn plan_clone(client: &mut ApiClient, mut args: FileArgs) -> Re
     };
     let is_idle = plan.actions.is_empty() && plan.changes.is_empty();
     print_plan(client.output, &plan, is_idle.then_some("nothing changes"))
+}
+
+/// Names the clones that outlive the deletion of these services. Whoever erases a project expects no copy of it to stay.
+pub(crate) fn describe_left_clones(view: &ClusterView, deleted: &[ServiceName]) -> Vec<String> {
+    let is_deleted = |project: &str| ServiceName::of_stack(project).is_ok_and(|stack| deleted.contains(&stack));
+    let left = view.cluster.clones.iter().filter(|clone| clone.stage == ClonePhase::Open);
+    let left = left.filter(|clone| is_deleted(clone.original.as_str()) && !is_deleted(clone.name.as_str()));
+    let describe = |CloneView { name, original, .. }: &CloneView| {
+        format!("the clone {name} keeps its copy of {original} until it expires; to erase it: quorate delete {name}")
+    };
+    left.map(describe).collect()
 }
 
 /// Asks no question, since the data of a clone are copies that expire anyway.
