@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use quorate_cockpit::node_channel::{NodeChannel, connect_node};
+use quorate_model::project_clone::rehearsal::Rehearsal;
 use quorate_proto::catalogue_service_client::CatalogueServiceClient;
 use quorate_proto::cluster_service_client::ClusterServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
@@ -12,7 +13,7 @@ use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_proto::view_service_client::ViewServiceClient;
 use quorate_proto::{
     DeployServiceRequest, GetViewRequest, JoinTokenRequest, ListCatalogueRequest, ListCatalogueResponse,
-    RequestId, WriteOptions,
+    ListReleasesRequest, RecordRehearsalRequest, RequestId, WriteOptions,
 };
 use quorate_transport::{ClusterSecret, SecretInterceptor};
 use quorate_view::{ClusterView, JsonAnswer, NodeState};
@@ -69,12 +70,7 @@ impl DemoClient {
         let request = DeployServiceRequest {
             spec: spec.to_owned(),
             project: project.unwrap_or_default().to_owned(),
-            options: Some(WriteOptions {
-                request: Some(RequestId { client: client.to_owned(), sequence: 1, settled: 0 }),
-                operator: "demo".to_owned(),
-                from: "demo".to_owned(),
-                ..WriteOptions::default()
-            }),
+            options: Some(build_write_options(client)),
             ..DeployServiceRequest::default()
         };
         ServiceServiceClient::new(self.channel.clone())
@@ -82,6 +78,42 @@ impl DemoClient {
             .await
             .map_err(to_api_error)?;
         Ok(())
+    }
+
+    /// The number of the project's newest release that is done, or 0.
+    pub(super) async fn read_current_release(&mut self, project: &str) -> anyhow::Result<u64> {
+        let request = ListReleasesRequest { project: project.to_owned(), ..ListReleasesRequest::default() };
+        let answer = ServiceServiceClient::new(self.channel.clone()).list_releases(request).await;
+        Ok(answer.map_err(to_api_error)?.into_inner().current)
+    }
+
+    /// Records a rehearsal that no release follows.
+    pub(super) async fn record_rehearsal(
+        &mut self,
+        project: &str,
+        rehearsal: &Rehearsal,
+        client: &str,
+    ) -> anyhow::Result<()> {
+        let request = RecordRehearsalRequest {
+            project: project.to_owned(),
+            release: 0,
+            rehearsal_json: serde_json::to_vec(rehearsal)?.into(),
+            options: Some(build_write_options(client)),
+        };
+        ServiceServiceClient::new(self.channel.clone())
+            .record_rehearsal(request)
+            .await
+            .map_err(to_api_error)?;
+        Ok(())
+    }
+}
+
+fn build_write_options(client: &str) -> WriteOptions {
+    WriteOptions {
+        request: Some(RequestId { client: client.to_owned(), sequence: 1, settled: 0 }),
+        operator: "demo".to_owned(),
+        from: "demo".to_owned(),
+        ..WriteOptions::default()
     }
 }
 

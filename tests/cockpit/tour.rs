@@ -64,6 +64,9 @@ fn wording_the_tour_of_the_demo_holds_at_reading_speed() {
         let (_, text) = run(&["versions", "shop"]);
         text.lines().any(|line| line.split_whitespace().take(2).eq(["2", "current"]))
     });
+    cockpit.until("the rehearsal has stopped the third release", UP, |_| {
+        run(&["versions", "shop"]).1.contains("does not fit its new type")
+    });
     for (arguments, printed) in [
         (["logs", "migrate"], "sample migration: part 1"),
         (["why", "web"], "the front has had"),

@@ -63,6 +63,9 @@ pub struct WorkloadArgs {
     /// Keep this much data in the state folder
     #[arg(long, value_name = "MIB", requires = "state")]
     pub state_size: Option<u32>,
+    /// Fail at the start if the stored counter is larger, as a migration to a smaller type does
+    #[arg(long, value_name = "N")]
+    pub max_counter: Option<u64>,
     /// Check the health of the running instance with the same environment, instead of running a workload
     #[arg(long)]
     pub check: bool,
@@ -70,6 +73,8 @@ pub struct WorkloadArgs {
 
 /// The name of the file in an instance's folder that holds its listening address.
 pub(crate) const ADDRESS_FILE: &str = "http";
+/// The only data of an instance, in its state folder.
+pub(crate) const COUNTER_FILE: &str = "counter";
 
 const TICK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -115,6 +120,10 @@ async fn run_until_stopped(args: &WorkloadArgs) -> anyhow::Result<u8> {
     let mut record = WorkloadRecord::open(args.record.as_deref())?;
     record.write_event("start")?;
     let mut counter = Counter::open(args.state.as_deref())?;
+    if let Some(max) = args.max_counter.filter(|max| counter.value > *max) {
+        println!("the counter {} does not fit its new type, which ends at {max}", counter.value);
+        return Ok(1);
+    }
     // Fill the buffer with ones, so that every page is really allocated.
     let held = vec![1_u8; args.memory.unwrap_or(0) << 20];
     println!("{} started with the counter at {}", record.identity_value("QUORATE_INSTANCE"), counter.value);
@@ -257,7 +266,7 @@ impl Counter {
     fn open(folder: Option<&Path>) -> anyhow::Result<Self> {
         let Some(folder) = folder else { return Ok(Self { value: 0, file: None }) };
         fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
-        let path = folder.join("counter");
+        let path = folder.join(COUNTER_FILE);
         let file = OpenOptions::new().create(true).truncate(false).read(true).write(true).open(&path);
         let file = file.with_context(|| format!("cannot open {}", path.display()))?;
         let value = fs::read_to_string(&path)?.trim().parse().unwrap_or(0);

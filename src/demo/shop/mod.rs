@@ -1,6 +1,7 @@
-//! The project `shop` of the interactive demo. It has visitors and gets a second release, so that the cockpit has
-//! requests and releases to show.
+//! The project `shop` of the interactive demo. It has visitors, gets a second release and rehearses a third, so that
+//! the cockpit has requests and releases to show.
 
+mod rehearsal;
 mod routes;
 mod second_release;
 mod visitors;
@@ -24,13 +25,14 @@ pub(super) struct VisitedCluster {
 }
 
 impl VisitedCluster {
-    /// Starts the visitors, and schedules the release of this service file. Dropping the result ends both.
+    /// Starts the visitors, and schedules the release of this service file. Dropping the result ends all tasks.
     pub(super) fn start_tasks(self, second_file: String) -> JoinSet<()> {
         let cluster = Arc::new(self);
         let (sender, receiver) = watch::channel(None);
         let mut tasks = JoinSet::new();
         tasks.spawn(routes::follow_catalogue(cluster.clone(), sender));
         tasks.spawn(visitors::send_requests(cluster.clone(), receiver));
+        tasks.spawn(rehearsal::rehearse_when_released(cluster.clone()));
         tasks.spawn(second_release::deploy_when_calm(cluster, second_file));
         tasks
     }
