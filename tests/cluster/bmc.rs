@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use quorate_rig::parts::require;
+use quorate_rig::servers::watch_server;
 use quorate_rig::wait::await_some;
 
 use crate::cluster::rig::Cluster;
@@ -110,6 +111,7 @@ impl Bmc {
             .stderr(Stdio::from(log))
             .spawn()
             .unwrap();
+        let sim = watch_server("ipmi_sim", sim, &dir.join("sim.log"));
         let bmc = Self { dir, port, sim };
         await_some("the controller answers", || bmc.power("status"));
         bmc

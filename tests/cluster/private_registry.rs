@@ -2,9 +2,10 @@
 
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use quorate_rig::parts::require;
+use quorate_rig::servers::spawn_server;
 use quorate_rig::wait::await_some;
 use serde_json::json;
 
@@ -40,7 +41,7 @@ fn start_registry(cluster: &Cluster, address: &str) -> KilledAtEnd {
     });
     let mut command = Command::new(REGISTRY);
     command.arg("serve").arg(cluster.write_text("registry.yaml", &config.to_string()));
-    let registry = KilledAtEnd(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    let registry = KilledAtEnd(spawn_server("the registry", &mut command));
     await_some("the registry listens", || TcpStream::connect(address).map_err(|error| error.to_string()));
     registry
 }

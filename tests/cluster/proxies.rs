@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 
 use quorate_rig::parts::{require_haproxy, require_nginx};
+use quorate_rig::servers::{spawn_server, watch_server};
 use quorate_rig::wait::{SOON, await_some};
 use serde_json::json;
 
@@ -79,7 +80,8 @@ fn haproxy_keeps_100_endpoints_through_restarts_and_a_lost_quorum() {
     let log = cluster.dir.path().join("haproxy.log");
     let mut command = Command::new(program);
     command.args(["-db", "-f"]).arg(cluster.write_text("haproxy.cfg", &config));
-    let _haproxy = KilledAtEnd(command.stderr(std::fs::File::create(&log).unwrap()).spawn().unwrap());
+    let haproxy = command.stderr(std::fs::File::create(&log).unwrap()).spawn().unwrap();
+    let _haproxy = KilledAtEnd(watch_server("HAProxy", haproxy, &log));
     let list_running = |cluster: &Cluster| {
         let text = ask_balancer(cluster, "show servers state")?;
         let rows = text.lines().map(|line| Vec::from_iter(line.split(' ').take(6)).join(" "));
@@ -138,7 +140,7 @@ fn streams_and_waits_pass_through_nginx_with_its_defaults() {
         .arg(cluster.dir.path())
         .arg("-c")
         .arg(cluster.write_text("nginx.conf", &config));
-    let _nginx = KilledAtEnd(command.stdin(Stdio::null()).spawn().unwrap());
+    let _nginx = KilledAtEnd(spawn_server("nginx", command.stdin(Stdio::null())));
     await_some("nginx listens", || {
         TcpStream::connect(("127.0.0.1", port)).map_err(|error| error.to_string())
     });

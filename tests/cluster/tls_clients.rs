@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quorate_rig::servers::spawn_server;
 use quorate_rig::wait::await_some;
 
 use crate::cluster::foreign::{KilledAtEnd, find_part, project_file, run_to_success};
@@ -146,14 +147,14 @@ fn prometheus_scrapes_with_the_old_ca_file_and_with_both_cas() {
         .write_text("prometheus.yml", &format!("global: {{scrape_interval: 2s}}\nscrape_configs:\n{jobs}"));
     let address = format!("127.0.0.1:{}", free_ports(1)[0]);
     let mut prometheus = Command::new(programs.join("prometheus"));
-    prometheus.current_dir(changing.dir.path()).stderr(Stdio::null());
+    prometheus.current_dir(changing.dir.path());
     prometheus.args([
         "--config.file=prometheus.yml",
         "--storage.tsdb.path=tsdb",
         "--web.listen-address",
         &address,
     ]);
-    let _prometheus = KilledAtEnd(prometheus.spawn().unwrap());
+    let _prometheus = KilledAtEnd(spawn_server("Prometheus", &mut prometheus));
     await_some("all three jobs have scraped their node", || {
         let query = ["query", "instant", &format!("http://{address}"), "sum(max_over_time(up[5m])) == 3"];
         let output = Command::new(programs.join("promtool")).args(query).output().unwrap();

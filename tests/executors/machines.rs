@@ -24,6 +24,7 @@ use quorate_model::observation::{ExitKind, Health, InstancePhase, Unavailable};
 use quorate_model::spec::{ExecutorKind, SpecDefaults, parse_service};
 use quorate_model::units::Millis;
 use quorate_rig::parts::require;
+use quorate_rig::servers::watch_server;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -97,12 +98,12 @@ impl Daemon {
     }
 
     fn spawn() -> Child {
-        let log = Path::new(LOGS).join("libvirtd.log");
-        let log = fs::File::options().create(true).append(true).open(log).unwrap();
+        let path = Path::new(LOGS).join("libvirtd.log");
+        let log = fs::File::options().create(true).append(true).open(&path).unwrap();
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "libvirtd", "--pid-file", "/run/libvirtd.pid"]);
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).process_group(0);
-        command.spawn().unwrap()
+        watch_server("libvirtd", command.spawn().unwrap(), &path)
     }
 
     fn signal(&self, signal: Signal) {

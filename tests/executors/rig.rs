@@ -15,6 +15,7 @@ use quorate_model::ids::{InstanceId, NodeId, SlotId, Version};
 use quorate_model::observation::{ExitReason, InstancePhase, InstanceReport, SlotReport};
 use quorate_model::spec::{SpecDefaults, parse_service};
 use quorate_model::units::{BootMs, Millis};
+use quorate_rig::servers::check_servers;
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -201,6 +202,7 @@ pub async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T
         if let Some(value) = look().await {
             return value;
         }
+        check_servers(what);
         assert!(Instant::now() < end, "not within {PATIENCE:?}: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

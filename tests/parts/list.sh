@@ -85,6 +85,8 @@ declare -A TESTS_OF=(
 )
 
 has() { local program; for program; do command -v "$program" >/dev/null || return 1; done; }
+# A program may be there and still lack a library, an interpreter or a helper.
+works() { timeout 60 "$@" </dev/null >/dev/null 2>&1; } # COMMAND..
 
 apt_install() { # PACKAGE..: only as root, and one at a time
   has_root && has apt-get || return 1
@@ -145,7 +147,7 @@ install_disk-kernels() { install_with_qemu busybox-static cpio lvm2 mdadm xfspro
 has_large-data() { has_root && has mariadbd rsync; }
 install_large-data() { apt_install mariadb-server rsync; }
 
-has_netns() { has_root && has ip nft; }
+has_netns() { has_root && has ip && works unshare --net nft add table inet trial; }
 install_netns() { apt_install iproute2 nftables; }
 
 has_names() { has_netns && [ -x /bin/busybox ]; }
@@ -167,20 +169,20 @@ install_docker-new() {
     dpkg-deb --extract "$sid"/archives/docker.io_*.deb "$sid"
 }
 
-has_keepalived() { [ -x /usr/sbin/keepalived ]; }
+has_keepalived() { works /usr/sbin/keepalived --version; }
 install_keepalived() { apt_install keepalived; }
 
 has_faketime() { compgen -G '/usr/lib/*/faketime/libfaketime.so.1' >/dev/null; }
 install_faketime() { apt_install libfaketime; }
 
 # ClusterLabs' fence agents, and OpenIPMI's simulator of a BMC.
-has_fencing() { has fence_ipmilan fence_dummy ipmitool ipmi_sim; }
+has_fencing() { works fence_ipmilan -o metadata && has fence_dummy ipmitool ipmi_sim; }
 install_fencing() { apt_install fence-agents openipmi ipmitool; }
 
-has_postgres() { [ -x /usr/lib/postgresql/15/bin/postgres ] && id postgres >/dev/null 2>&1; }
+has_postgres() { works /usr/lib/postgresql/15/bin/postgres --version && id postgres >/dev/null 2>&1; }
 install_postgres() { apt_install postgresql-15; }
 
-has_pgbackrest() { has pgbackrest; }
+has_pgbackrest() { works pgbackrest version; }
 install_pgbackrest() { apt_install pgbackrest; }
 
 has_postgres-new() { tests/parts/foreign.sh postgres-new --built >/dev/null; }
@@ -189,7 +191,7 @@ install_postgres-new() { tests/parts/foreign.sh postgres-new; }
 has_postgres-old() { tests/parts/foreign.sh postgres-old --built >/dev/null; }
 install_postgres-old() { tests/parts/foreign.sh postgres-old; }
 
-has_redis() { [ -x /usr/bin/redis-server ] && id redis >/dev/null 2>&1; }
+has_redis() { works /usr/bin/redis-server --version && id redis >/dev/null 2>&1; }
 install_redis() { apt_install redis-server; }
 
 has_patroni() { has_postgres && [ -x /usr/bin/patroni ] && has_etcd; }
@@ -198,7 +200,16 @@ install_patroni() { apt_install postgresql-15 patroni python3-etcd etcd-server e
 has_docker() { has_root && has dockerd && [ -x /bin/busybox ] && docker version >/dev/null 2>&1; }
 install_docker() { apt_install busybox-static; }
 
-has_podman() { has_root && has podman runc && [ -x /bin/busybox ]; }
+# Podman opens its storage and its network backend for every command, as it does for the service that the tests start.
+has_podman() (
+  has_root && has podman && works runc --version && [ -x /bin/busybox ] || exit 1
+  folder=$(mktemp -d -t quorate-podman.XXX)
+  trap 'rm -rf "$folder"' EXIT
+  printf '[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "none"\nlock_type = "file"\n[network]\nnetwork_backend = "netavark"\n' \
+    >"$folder/containers.conf"
+  CONTAINERS_CONF=$folder/containers.conf works podman --root "$folder/root" --runroot "$folder/run" --tmpdir "$folder/tmp" \
+    --storage-driver vfs network ls
+)
 install_podman() {
   apt_install podman runc crun dbus-user-session netavark aardvark-dns slirp4netns uidmap fuse-overlayfs catatonit \
     iptables busybox-static
@@ -282,13 +293,13 @@ has_collector() { tests/parts/foreign.sh collector --built >/dev/null; }
 install_collector() { tests/parts/foreign.sh collector; }
 
 # Java and Node.js, as services and as clients of the API.
-has_runtimes() { has javac node; }
+has_runtimes() { works javac -version && works node --version; }
 install_runtimes() { apt_install default-jdk-headless nodejs; }
 
-has_hcloud() { has hcloud; }
+has_hcloud() { works hcloud version; }
 install_hcloud() { apt_install hcloud-cli; }
 
-has_restic() { has restic; }
+has_restic() { works restic version; }
 install_restic() { apt_install restic; }
 # Two later releases: that of conda-forge, and that of Debian unstable, which is only unpacked.
 has_restic-new() { [ -x "$parts_folder/restic-new/bin/restic" ] && [ -x "$parts_folder/restic-new/sid/usr/bin/restic" ]; }
@@ -301,16 +312,16 @@ install_minio() { { has curl || apt_install curl; } && tests/parts/foreign.sh mi
 has_sshd() { has_root && has ssh ssh-keygen && [ -x "$parts_folder/sshd/usr/sbin/sshd" ]; }
 install_sshd() { { has ssh ssh-keygen || apt_install openssh-client; } && apt_install libwrap0 && tests/parts/sshd.sh; }
 
-has_haproxy() { [ -x /usr/sbin/haproxy ]; }
+has_haproxy() { works /usr/sbin/haproxy -v; }
 install_haproxy() { apt_install haproxy; }
 
-has_caddy() { has caddy pebble pebble-challtestsrv openssl curl python3; }
+has_caddy() { works caddy version && has pebble pebble-challtestsrv openssl curl python3; }
 install_caddy() { apt_install caddy pebble openssl curl python3; }
 
 has_visitors() { has chromium wrk; }
 install_visitors() { apt_install chromium wrk; }
 
-has_registry() { has docker-registry; }
+has_registry() { works docker-registry --version; }
 install_registry() { apt_install docker-registry; }
 
 has_tutorial() { has sudo curl && [ -d /usr/lib/python3/dist-packages/psycopg2 ]; }
@@ -320,10 +331,10 @@ install_tutorial() { apt_install sudo curl python3-psycopg2; }
 has_arm64() { has aarch64-linux-gnu-gcc ld.lld qemu-aarch64-static && tests/parts/arm64.sh --built >/dev/null 2>&1; }
 install_arm64() { apt_install rustc-web gcc-aarch64-linux-gnu libc6-dev-arm64-cross lld qemu-user-static && tests/parts/arm64.sh; }
 
-has_nginx() { [ -x /usr/sbin/nginx ]; }
+has_nginx() { works /usr/sbin/nginx -v; }
 install_nginx() { apt_install nginx; }
 
-has_etcd() { has etcd etcdctl; }
+has_etcd() { works etcd --version && has etcdctl; }
 install_etcd() { apt_install etcd-server etcd-client; }
 
 # With `ip`, the members get a network of their own, in which only their bytes are counted.

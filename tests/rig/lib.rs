@@ -7,5 +7,6 @@ pub mod lists;
 pub mod parts;
 pub mod ports;
 pub mod s3;
+pub mod servers;
 pub mod unit_host;
 pub mod wait;

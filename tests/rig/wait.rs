@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::servers::check_servers;
+
 /// The default timeout, long enough for a busy machine.
 pub const SOON: Duration = Duration::from_secs(60);
 
@@ -20,6 +22,7 @@ pub fn await_within<T>(limit: Duration, what: &str, mut look: impl FnMut() -> Re
             Ok(found) => return found,
             Err(seen) => assert!(began.elapsed() < limit, "not within {limit:?}: {what}; last seen: {seen}"),
         }
+        check_servers(what);
         // Most polls start a process. Polling less often during a long wait leaves CPU time for other tests.
         std::thread::sleep(
             (began.elapsed() / 10).clamp(Duration::from_millis(50), Duration::from_millis(400)),

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use quorate_rig::parts::{require, require_root};
+use quorate_rig::servers::spawn_server;
 use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 use serde_json::json;
@@ -59,8 +60,8 @@ impl S3Server {
         let mut command = Command::new(require_program("minio", "bin/minio"));
         command.args(["server", "--quiet", "--address", &self.address]).arg(self.folder.path());
         command.env("MINIO_ROOT_USER", SECRET[1].1).env("MINIO_ROOT_PASSWORD", SECRET[2].1);
-        command.env("MINIO_UPDATE", "off").env("MINIO_BROWSER", "off").stdout(Stdio::null());
-        self.process = Some(Helper(command.spawn().unwrap()));
+        command.env("MINIO_UPDATE", "off").env("MINIO_BROWSER", "off");
+        self.process = Some(Helper(spawn_server("MinIO", &mut command)));
         await_some("MinIO listens", || TcpStream::connect(&self.address).map_err(|error| error.to_string()));
     }
 
@@ -277,7 +278,7 @@ fn a_repository_on_an_ssh_server_names_what_it_lacks_and_then_serves_a_new_clust
     lost.await_text("why db", "Connection refused");
     let mut server = Command::new(wrapper[0]);
     server.args(&wrapper[1..]).args(["sh", "-ec", SSHD]).arg(sshd).current_dir(folder);
-    let _server = Helper(server.stderr(Stdio::null()).spawn().unwrap());
+    let _server = Helper(spawn_server("sshd", &mut server));
     lost.await_text("why db", "Host key verification failed");
     fs::copy(folder.join("known_hosts"), folder.join("home/.ssh/known_hosts")).unwrap();
     lost.await_text("why db", "Permission denied");

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use quorate_rig::parts::require;
+use quorate_rig::servers::watch_server;
 use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 
@@ -46,7 +47,7 @@ impl PrivateDocker {
         command.arg("--data-root").arg(folder.path().join("data"));
         let log = folder.path().join("log");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log).unwrap());
-        let docker = Self { daemon: command.spawn().unwrap(), folder };
+        let docker = Self { daemon: watch_server("dockerd", command.spawn().unwrap(), &log), folder };
         await_some("the daemon answers", || {
             let output = Command::new("docker").args(["-H", &host, "version"]).output().unwrap();
             if output.status.success() { Ok(()) } else { Err(fs::read_to_string(&log).unwrap()) }

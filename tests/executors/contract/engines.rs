@@ -18,6 +18,7 @@ use quorate_executors::{ContainerExecutor, EngineAccess};
 use quorate_host::system::Account;
 use quorate_model::spec::ContainerEngine;
 use quorate_rig::parts::require;
+use quorate_rig::servers::watch_server;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -291,7 +292,7 @@ fn dockerd(folder: &Path) -> Child {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(log);
-    command.spawn().unwrap()
+    watch_server("dockerd", command.spawn().unwrap(), &folder.join("dockerd.log"))
 }
 
 /// Starts a Podman service, as this account or as root, with all of its files in a temporary folder.
@@ -376,7 +377,7 @@ fn podman_in(at: &Path, account: Option<&Account>) -> Child {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(log);
-    command.spawn().unwrap()
+    watch_server("Podman", command.spawn().unwrap(), &at.join("podman.log"))
 }
 
 /// Returns a tar archive of a small root file system, with busybox linked under the command names that the tests use.

@@ -3,10 +3,11 @@
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::time::Duration;
 
 use quorate_rig::parts::require;
+use quorate_rig::servers::spawn_server_by;
 use quorate_rig::wait::await_some;
 
 use crate::hosts::fleet::Fleet;
@@ -31,8 +32,9 @@ impl ShopRegistry {
         );
         fleet.share("registry.yaml", &config);
         let mut command = Command::new(PROGRAM);
-        command.arg("serve").arg(fleet.shared("registry.yaml")).stdout(Stdio::null()).stderr(Stdio::null());
-        let registry = Self(fleet.lab.within(PLACE, || command.spawn()).unwrap());
+        command.arg("serve").arg(fleet.shared("registry.yaml"));
+        let registry =
+            Self(spawn_server_by("the registry", &mut command, |it| fleet.lab.within(PLACE, || it.spawn())));
         await_some("the registry listens", || {
             fleet.lab.within(PLACE, || TcpStream::connect(FAST)).map_err(|error| error.to_string())
         });

@@ -4,6 +4,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use quorate_rig::servers::watch_server;
 use quorate_rig::wait::await_some;
 
 use crate::partition::lab::Lab;
@@ -24,6 +25,7 @@ impl Daemon {
         command.env("QUORATE_TEST_NETWORK", "shared").process_group(0);
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         let child = lab.within(at, || command.spawn()).unwrap();
+        let child = watch_server("libvirtd", child, &work.path().join("daemon.log"));
         let program = format!("/proc/{}/comm", child.id());
         await_some("its namespaces are made", || {
             let name = std::fs::read_to_string(&program).map_err(|error| error.to_string())?;

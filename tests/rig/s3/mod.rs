@@ -5,9 +5,10 @@ pub mod relay;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 
 use crate::parts::require;
+use crate::servers::spawn_server;
 use crate::wait::await_some;
 
 pub const SECRET: [(&str, &str); 3] = [
@@ -59,8 +60,8 @@ impl S3Server {
         let mut command = Command::new(program);
         command.args(["server", "--quiet", "--address", &address.to_string()]).arg(folder.path());
         command.env("MINIO_ROOT_USER", SECRET[1].1).env("MINIO_ROOT_PASSWORD", SECRET[2].1);
-        command.env("MINIO_UPDATE", "off").env("MINIO_BROWSER", "off").stdout(Stdio::null());
-        let server = Self { address, process: command.spawn().unwrap(), _folder: folder };
+        command.env("MINIO_UPDATE", "off").env("MINIO_BROWSER", "off");
+        let server = Self { address, process: spawn_server("MinIO", &mut command), _folder: folder };
         await_some("MinIO makes a bucket", || {
             run_curl(&["-XPUT".to_owned(), format!("http://{address}/shop")])
         });
