@@ -61,6 +61,7 @@ extra  checks          -            tests/long.sh checks 7
 extra  many-files      -            tests/long.sh many-files
 extra  front           -            tests/long.sh front
 extra  sickness        -            tests/long.sh sickness 5
+extra  large-log       -            tests/long.sh large-log
 extra  mariadb         -            tests/long.sh mariadb
 extra  mariadb-large   -            tests/long.sh paced-mariadb 10240
 extra  backups         -            tests/long.sh large-backups

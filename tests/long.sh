@@ -1,13 +1,16 @@
 #!/usr/bin/env bash
-# The long forms of tests, which tests/long-forms.txt lists. Most need root and Debian 12, and install the parts that they lack.
+# The long forms of tests, which tests/long-forms.txt lists, and the measurements of tests/benchmarks.txt. Most need root and
+# Debian 12, and install the parts that they lack.
 #
 #   tests/long.sh FORM [SIZE]           one form, by default at its usual size
-#   tests/long.sh all [K/N] [FORM..]    all forms or these, at their smallest sizes; with K/N, every Nth from the Kth on
+#   tests/long.sh all [K/N] [FORM..]    all long forms or these, at their smallest sizes; with K/N, every Nth from the Kth on
+#   tests/long.sh list                  the forms that `all` takes
 #
 # `all` continues after a failure, and ends with the verdicts and times. It keeps each form's output in the folder QUORATE_LOGS
 # (target/long), and stops a form after QUORATE_TIMEOUT (2h).
 #
-# QUORATE_SEED repeats the timings and faults of a run, which prints its own. QUORATE_KEEP=1 keeps the folder of a run that failed.
+# QUORATE_SEED repeats the timings and faults of a run, which prints its own. QUORATE_DRAW is a number below 2^32 from which each
+# form derives its seed. QUORATE_KEEP=1 keeps the folder of a run that failed.
 # QUORATE_PROGRAM names another build for the nodes, such as a release. QUORATE_TESTS names the program of the system tests, if
 # that is built already. Other test programs are used if they lie beside it, under the names that they have in the table.
 set -euo pipefail
@@ -26,12 +29,17 @@ source tests/cargo-settings.sh
 
 fail() { echo "tests/long.sh: $*" >&2; exit 1; }
 
-forms=()
 declare -A purpose_of row_of
-while IFS=: read -r form purpose && read -r row; do
-  forms+=("$form")
-  purpose_of[$form]=$purpose row_of[$form]=$row
-done < <(sed -E '/^(#|$)/d; s/ *\| */|/g' tests/long-forms.txt)
+read_table() { # FILE: adds its rows to `forms`
+  while IFS=: read -r form purpose && read -r row; do
+    forms+=("$form")
+    purpose_of[$form]=$purpose row_of[$form]=$row
+  done < <(sed -E '/^(#|$)/d; s/ *\| */|/g' "$1")
+}
+forms=()
+read_table tests/long-forms.txt
+long_forms=("${forms[@]}")
+read_table tests/benchmarks.txt
 
 read_row() { IFS='|' read -r variable usual smallest parts tests <<<"${row_of[$1]}"; } # FORM
 
@@ -39,6 +47,7 @@ usage() {
   sed -n '2,/^set /s/^# \{0,1\}//p' tests/long.sh
   echo
   for form in "${forms[@]}"; do
+    [ "$form" != "${forms[${#long_forms[@]}]}" ] || printf '\nBenchmarks:\n'
     read_row "$form"
     printf '  %-32s%s\n' "$form${variable:+ [$variable${usual:+=$usual}]}" "${purpose_of[$form]}"
   done
@@ -125,7 +134,7 @@ run_form() { # ARGUMENT..
   # The simulator draws everything that it knows only from seed 2^35 on.
   local lowest=0
   [ "$form" != seeds ] || lowest=$((1 << 35))
-  export QUORATE_SEED="${QUORATE_SEED:-$((lowest + $(od -An -N4 -tu4 /dev/urandom)))}"
+  export QUORATE_SEED="${QUORATE_SEED:-$((lowest + ${QUORATE_DRAW:-$(od -An -N4 -tu4 /dev/urandom)}))}"
   echo "QUORATE_SEED=$QUORATE_SEED" >&2
   local size=${1:-$usual} program
   [[ -z $variable || -z $size ]] || export "QUORATE_$variable=$size"
@@ -179,19 +188,19 @@ run_form() { # ARGUMENT..
           DPKG_DEB_COMPRESSOR_LEVEL=0 packaging/package.sh "$QUORATE_OLD_PACKAGES" "$program"
       fi
       ;;
-    "site guides")
-      export QUORATE_ROWS=guides${size:+,$size}
-      [[ ${size:-upgrade} != *upgrade* ]] || find_release last
+    "site laptop")
+      QUORATE_ROWS=$(IFS=, && echo "$*")
+      export QUORATE_ROWS
+      [[ $QUORATE_ROWS != guides && $QUORATE_ROWS != guides,*upgrade* ]] || find_release last
       ;;
     "site front" | "site clones") export QUORATE_ROWS="$*" ;;
     stack-edits) QUORATE_CASES=$((size * 100)) run_tests cluster::stack_edits:: ordinary ;;
     old-stacks) find_release keepers ;;
-    elections | requests) [ -n "${QUORATE_TESTS:-}" ] || build system >/dev/null ;; # Only a whole build makes the examples.
+    elections) [ -n "${QUORATE_TESTS:-}" ] || build system >/dev/null ;; # Only a whole build makes the examples.
     compose | crontabs) [ -z "$size" ] || export QUORATE_PERCENT=90 QUORATE_FAILOVER_PERCENT=75 ;;
     soak) export QUORATE_SERVICES=${2:-50} ;;
     https) export QUORATE_RENEWAL=1 ;;
     patroni) export QUORATE_PATRONI=1 ;;
-    restarts) export QUORATE_FAULTS=0 ;;
   esac
   [ -n "$tests" ] || fail "the form $form names no tests"
   run_listed_tests
@@ -210,7 +219,7 @@ run_all() { # [K/N] [FORM..]
     named+=("$form")
     shift "$words"
   done
-  [ ${#named[@]} != 0 ] || named=("${forms[@]}")
+  [ ${#named[@]} != 0 ] || named=("${long_forms[@]}")
   for form in "${named[@]}"; do
     read_row "$form"
     [ "$smallest" = by-hand ] || chosen+=("$form")
@@ -245,6 +254,11 @@ run_all() { # [K/N] [FORM..]
 
 if [ "${1:-}" = all ]; then
   run_all "${@:2}"
+elif [ "${1:-}" = list ]; then
+  for form in "${long_forms[@]}"; do
+    read_row "$form"
+    [ "$smallest" = by-hand ] || echo "$form"
+  done
 else
   read_form "$@"
   shift "$words"

@@ -9,7 +9,7 @@ use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::foreign::{project_file, run_to_success, size_from};
+use crate::cluster::foreign::{project_file, run_to_success};
 use crate::cluster::programs::{ProgramAccess, fetch_page};
 use crate::cluster::rig::{Cluster, free_ports};
 
@@ -31,7 +31,7 @@ fn await_copies(cluster: &Cluster, at: usize, count: usize) -> Vec<Value> {
 #[test]
 fn a_package_reaches_five_nodes_whole_and_goes_back_with_its_configuration() {
     let mut cluster = Cluster::formed(5);
-    let size = size_from("QUORATE_MEGABYTES", 20) as u64 * 1_000_000;
+    let size = 20_000_000_u64;
     let publish = |cluster: &Cluster, version: &str| {
         let file = cluster.write_text("build/load", "");
         std::io::copy(

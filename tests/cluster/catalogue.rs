@@ -10,7 +10,7 @@ use hickory_server::proto::rr::RecordType;
 use quorate_rig::wait::await_some;
 
 use crate::cluster::dns::run_dig;
-use crate::cluster::foreign::{Curl, project_file, run_to_success, size_from};
+use crate::cluster::foreign::{Curl, project_file, run_to_success};
 use crate::cluster::programs::{ProgramAccess, fetch_page};
 use crate::cluster::rig::{Cluster, free_ports};
 
@@ -70,7 +70,7 @@ impl WebCluster {
 #[test]
 fn no_request_fails_during_rollouts() {
     let web = &WebCluster::start();
-    let wanted = size_from("QUORATE_REQUESTS", 1_000);
+    let wanted = 1_000;
     let sent = &AtomicUsize::new(0);
     let resolver = &ProgramAccess::to_cluster(&web.cluster).client().resolve_service("web").unwrap();
     let mut answers = BTreeSet::new();

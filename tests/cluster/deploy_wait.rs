@@ -124,11 +124,8 @@ fn observe(mark: &str, replicas: u32) -> Result<(), String> {
 
 #[test]
 fn what_deploy_wait_says_is_what_an_observer_of_the_processes_sees() {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seed = number("QUORATE_SEED").unwrap_or(1);
-    let count = number("QUORATE_DEPLOYS").unwrap_or(12);
-    println!("QUORATE_SEED={seed}, {count} deployments");
-    let mut random = StdRng::seed_from_u64(seed);
+    let count = 12_u64;
+    let mut random = StdRng::seed_from_u64(1);
     let mut cluster = Cluster::prepared(3);
     for at in 0..3 {
         cluster.members[at].timing = TIMING;
@@ -161,7 +158,7 @@ fn what_deploy_wait_says_is_what_an_observer_of_the_processes_sees() {
             wrong.push(format!("{round}: {kind:?} {name} x{replicas}: exit {code:?}, seen {seen:?}\n{said}"));
         }
     }
-    assert!(wrong.is_empty(), "QUORATE_SEED={seed}\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 
     // A drain that is merely in progress must not be reported as blocked. The earlier services are deleted first,
     // because an old instance beside a failed version stays until an operator decides, and would block the drain.

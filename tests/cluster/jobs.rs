@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_rig::wait::await_some;
 
-use crate::cluster::foreign::{KilledAtEnd, size_from};
+use crate::cluster::foreign::KilledAtEnd;
 use crate::cluster::programs::ProgramAccess;
 use crate::cluster::rig::Cluster;
 
 #[test]
 fn each_tick_runs_once_over_leader_kills_and_a_cut() {
     let mut cluster = Cluster::prepared(3).apart(&["main"]).form();
-    let ticks = size_from("QUORATE_TICKS", 40);
+    let ticks = 40_usize;
     let record = cluster.write_text("ticks", "");
-    let jobs = (ticks / 100).max(2);
+    let jobs = 2_usize;
     let script = format!("echo $QUORATE_JOB $(date -d $QUORATE_SCHEDULED_AT +%s) >> {}", record.display());
     // The jobs are critical, so that the leader waits for a run on the cut-off side instead of retrying it.
     let rest = format!(

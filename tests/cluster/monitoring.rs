@@ -5,12 +5,11 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use quorate_rig::servers::spawn_server;
 use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::cluster::foreign::{
-    Curl, KilledAtEnd, PostReceiver, find_part, project_file, run_to_success, size_from,
-};
+use crate::cluster::foreign::{Curl, KilledAtEnd, PostReceiver, find_part, project_file, run_to_success};
 use crate::cluster::rig::{Cluster, free_ports, workload};
 
 /// Starts Prometheus with the files in `configs/monitoring`, with all their intervals shortened.
@@ -40,14 +39,10 @@ fn start_prometheus(programs: &Path, cluster: &Cluster, port: u16) -> KilledAtEn
         "--storage.tsdb.path=tsdb",
         &format!("--web.listen-address=127.0.0.1:{port}"),
     ];
-    KilledAtEnd(
-        Command::new(programs.join("prometheus"))
-            .current_dir(dir)
-            .args(arguments)
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap(),
-    )
+    KilledAtEnd(spawn_server(
+        "Prometheus",
+        Command::new(programs.join("prometheus")).current_dir(dir).args(arguments),
+    ))
 }
 
 #[test]
@@ -104,7 +99,7 @@ fn the_series_do_not_grow_with_deployments() {
     let cluster = Cluster::formed(1);
     let curl = Curl::of_node(&cluster, 0);
     let mut first = None;
-    for round in 0..size_from("QUORATE_DEPLOYS", 30) {
+    for round in 0..30 {
         let spec = format!("spec: {{command: [sleep, '{}']}}", 600 + round);
         assert!(
             curl.send(&format!("POST /services [{{name: web, {spec}}}, {{name: job{round}, {spec}}}]"))

@@ -106,7 +106,7 @@ fn a_migration_whose_nodes_are_killed_ends_with_one_owner_and_all_of_its_state()
 fn timed_a_long_drain_keeps_every_minimum_and_ends_where_and_when_it_was_foretold() {
     const REPLICAS: u64 = 5;
     let cluster = form_patient_cluster();
-    let services = read_number("QUORATE_INSTANCES", 20) / REPLICAS;
+    let services = 20 / REPLICAS;
     let record_of = |number| cluster.dir.path().join(format!("record-{number}"));
     let service = |number| {
         json!({

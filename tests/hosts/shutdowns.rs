@@ -1,5 +1,5 @@
 //! The hosts go through what happens to them every month: reboots, power-offs, restarts of the unit and upgrades.
-//! QUORATE_RESTARTS sets the number of restarts at the beginning, and QUORATE_FAULTS that of the drawn operations.
+//! QUORATE_FAULTS sets the number of drawn operations, and half as many restarts of the unit come before them.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -202,7 +202,8 @@ fn reboots_power_offs_restarts_and_upgrades_lose_nothing_and_run_nothing_twice()
     let mut trial = Trial::begin();
     println!("seed {seed}; the hosts were set up in {:.1?}", began.elapsed());
 
-    let restarts = setting("QUORATE_RESTARTS").unwrap_or(2);
+    let faults = setting("QUORATE_FAULTS").unwrap_or(OPERATIONS.len() as u64);
+    let restarts = faults / 2;
     for _ in 0..restarts {
         trial.carry_out(Operation::RestartUnit, trial.stack.await_holder(SITE));
     }
@@ -210,7 +211,7 @@ fn reboots_power_offs_restarts_and_upgrades_lose_nothing_and_run_nothing_twice()
 
     // The operations are drawn like cards, so that every five rounds have each kind once.
     let mut deck = Vec::new();
-    for round in 1..=setting("QUORATE_FAULTS").unwrap_or(OPERATIONS.len() as u64) {
+    for round in 1..=faults {
         if deck.is_empty() {
             deck.extend(OPERATIONS);
             deck.shuffle(&mut random);

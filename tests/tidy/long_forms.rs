@@ -1,8 +1,9 @@
-//! Holds the table of `tests/long.sh` against the sources, so that no ignored test is forgotten and no form is empty.
+//! Holds the tables of `tests/long.sh` against the sources, so that no ignored test is forgotten and no form is empty.
 
 use crate::files::{none_of, sources};
 
 const TABLE: &str = include_str!("../long-forms.txt");
+const BENCHMARKS: &str = include_str!("../benchmarks.txt");
 /// The folder of each test program, and what the table writes before its tests. The first match counts.
 const PROGRAMS: [(&str, &str); 6] = [
     ("src/backups/", "quorate_backups/"),
@@ -15,7 +16,7 @@ const PROGRAMS: [(&str, &str); 6] = [
 
 /// Lists the beginnings of test names in the table's last column.
 fn list_beginnings() -> Vec<&'static str> {
-    let rows = TABLE.lines().filter(|line| line.starts_with(' '));
+    let rows = TABLE.lines().chain(BENCHMARKS.lines()).filter(|line| line.starts_with(' '));
     rows.filter_map(|row| row.rsplit('|').next()).flat_map(str::split_whitespace).collect()
 }
 
@@ -55,4 +56,14 @@ fn every_test_that_a_form_names_exists() {
     let mut beginnings = list_beginnings();
     beginnings.retain(|beginning| !tests.iter().any(|test| test.starts_with(*beginning)));
     none_of(beginnings.into_iter().map(str::to_owned).collect(), "tests/long-forms.txt names missing tests");
+}
+
+#[test]
+fn every_benchmark_is_measured_by_the_script_of_the_figures() {
+    let figures = include_str!("../figures.sh");
+    let names = BENCHMARKS.lines().filter(|line| !line.starts_with([' ', '#']));
+    let mut names = Vec::from_iter(names.filter_map(|line| Some(line.split_once(':')?.0.to_owned())));
+    assert!(names.len() > 5, "only {} benchmarks were found", names.len());
+    names.retain(|name| !figures.contains(&format!("tests/long.sh {name}")));
+    none_of(names, "add these benchmarks to tests/figures.sh");
 }

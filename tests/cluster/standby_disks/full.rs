@@ -1,5 +1,4 @@
-//! Data that fit on a disk only once. `QUORATE_MEGABYTES` is the size of each disk, and `QUORATE_PERCENT` the share of
-//! the data that lies in the one large file which changes.
+//! Data that fit on a disk only once. A tenth of them lies in one large file, which changes.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +6,6 @@ use std::time::Instant;
 
 use super::{HOME, STANDBY, StandbyBed, digest_files, write_random};
 use crate::cluster::data::await_visits;
-use crate::cluster::foreign::size_from;
 
 const PHOTOS: u64 = 100;
 
@@ -30,10 +28,10 @@ fn report_step(bed: &StandbyBed, began: Instant, what: &str) {
 
 #[test]
 fn data_at_70_percent_get_a_standby_move_away_and_back_fail_over_and_are_protected_again() {
-    let mut bed = StandbyBed::new(size_from("QUORATE_MEGABYTES", 64) as u64, "10s");
+    let mut bed = StandbyBed::new(64, "10s");
     let space = rustix::fs::statvfs(bed.disks[0].path()).unwrap();
     let bytes = space.f_blocks * space.f_frsize * 7 / 10;
-    let table_bytes = bytes * size_from("QUORATE_PERCENT", 10) as u64 / 100;
+    let table_bytes = bytes / 10;
     let files = bed.live_files(HOME);
     write_random(&files.join("table"), 0, table_bytes);
     write_random(&files.join("archive"), 0, (bytes - table_bytes) / 2);

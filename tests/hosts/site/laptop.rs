@@ -19,7 +19,7 @@ fn ten_lines_serve_a_repository_and_a_restricted_key_releases_it() {
 }
 
 #[test]
-#[ignore = "long: tests/long.sh site laptop, and site guides"]
+#[ignore = "long: tests/long.sh site laptop"]
 fn one_server_grows_to_three_and_releases_stay_cheap() {
     follow_guides(&std::env::var("QUORATE_ROWS").unwrap_or_default());
 }
