@@ -133,7 +133,11 @@ impl State {
 
     /// How a slot whose data are gone for good starts on another node.
     pub fn advise_on_stranded_data(&self, slot: &SlotId) -> Advice {
-        if self.backup_policy(slot).is_some() {
+        if let Some((name, _)) = self.find_clone_of(&slot.service) {
+            let words =
+                format_args!("a clone does not move to another node; to erase it: quorate delete {name}");
+            Advice::new(words, Vec::new())
+        } else if self.backup_policy(slot).is_some() {
             advise!(
                 "to start it on another node from the newest backup: {restore}",
                 restore = Act::Restore(slot.clone(), WantedBackup::Latest)

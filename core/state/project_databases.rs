@@ -136,6 +136,7 @@ impl State {
             let stack = project.name_whole().map(|owner| owner.first_slot());
             let has_backups = stack.is_some_and(|slot| {
                 self.backup_policy(&slot).is_some()
+                    && self.find_clone_of(&slot.service).is_none()
                     && self.find_backups(&slot).is_some_and(|it| !it.backups.is_empty())
             });
             DatabaseWait::Missing { project, server, name, has_backups }

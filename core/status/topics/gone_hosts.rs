@@ -18,7 +18,8 @@ fn is_gone_for_good(narrator: &Narrator<'_>, node: &NodeId) -> bool {
 /// `None` unless the newest data are gone for good, and a backup is the best that is left of them.
 pub(super) fn advise_restore(narrator: &Narrator<'_>, data: &DataView) -> Option<FittedText> {
     let node = data.node.as_ref().filter(|node| is_gone_for_good(narrator, node))?;
-    if data.backups.is_none() || data.choice.is_some() || data.other_copies().any(|copy| copy.reachable) {
+    let has_backups = data.backups.as_ref().is_some_and(|backups| !backups.is_of_clone);
+    if !has_backups || data.choice.is_some() || data.other_copies().any(|copy| copy.reachable) {
         return None;
     }
     let name = narrator.name_slot(&data.instance);
