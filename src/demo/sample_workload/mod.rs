@@ -63,8 +63,8 @@ pub struct WorkloadArgs {
     /// Keep this much data in the state folder
     #[arg(long, value_name = "MIB", requires = "state")]
     pub state_size: Option<u32>,
-    /// Fail at the start if the stored counter is larger, as a migration to a smaller type does
-    #[arg(long, value_name = "N")]
+    /// Fail instead of finishing if the stored counter is larger, as a migration to a smaller type does
+    #[arg(long, value_name = "N", requires = "finish_after")]
     pub max_counter: Option<u64>,
     /// Check the health of the running instance with the same environment, instead of running a workload
     #[arg(long)]
@@ -120,10 +120,7 @@ async fn run_until_stopped(args: &WorkloadArgs) -> anyhow::Result<u8> {
     let mut record = WorkloadRecord::open(args.record.as_deref())?;
     record.write_event("start")?;
     let mut counter = Counter::open(args.state.as_deref())?;
-    if let Some(max) = args.max_counter.filter(|max| counter.value > *max) {
-        println!("the counter {} does not fit its new type, which ends at {max}", counter.value);
-        return Ok(1);
-    }
+    let stored = counter.value;
     // Fill the buffer with ones, so that every page is really allocated.
     let held = vec![1_u8; args.memory.unwrap_or(0) << 20];
     println!("{} started with the counter at {}", record.identity_value("QUORATE_INSTANCE"), counter.value);
@@ -151,6 +148,10 @@ async fn run_until_stopped(args: &WorkloadArgs) -> anyhow::Result<u8> {
                 record.write_event("tick")?;
                 counter.increment()?;
                 if finish.is_some_and(|finish| finish <= Instant::now()) {
+                    if let Some(max) = args.max_counter.filter(|max| stored > *max) {
+                        println!("the counter {stored} does not fit its new type, which ends at {max}");
+                        return Ok(1);
+                    }
                     println!("done");
                     return record.write_event("stop").map(|()| 0);
                 }

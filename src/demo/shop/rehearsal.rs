@@ -73,7 +73,7 @@ async fn find_counter(cluster: &VisitedCluster, client: &mut DemoClient) -> anyh
 /// Returns why the step has failed.
 async fn run_migration(folder: &Path) -> anyhow::Result<Option<String>> {
     let call = ProgramCall::new(std::env::current_exe()?)
-        .args(["workload", "--max-counter=255", "--finish-after=0", "--state"])
+        .args(["workload", "--max-counter=255", "--finish-after=2", "--state"])
         .args([folder]);
     let output = run_program(call, STEP_LIMIT).await?;
     Ok((!output.status.success()).then(|| format!("the step {STEP} has failed: {}", output.last_line())))
