@@ -277,11 +277,14 @@ pub(crate) async fn plan_clone(client: &mut ApiClient, mut args: FileArgs) -> Re
 
 /// Names the clones that outlive the deletion of these services. Whoever erases a project expects no copy of it to stay.
 pub(crate) fn describe_left_clones(view: &ClusterView, deleted: &[ServiceName]) -> Vec<String> {
-    let is_deleted = |project: &str| ServiceName::of_stack(project).is_ok_and(|stack| deleted.contains(&stack));
+    let is_deleted =
+        |project: &str| ServiceName::of_stack(project).is_ok_and(|stack| deleted.contains(&stack));
     let left = view.cluster.clones.iter().filter(|clone| clone.stage == ClonePhase::Open);
     let left = left.filter(|clone| is_deleted(clone.original.as_str()) && !is_deleted(clone.name.as_str()));
     let describe = |CloneView { name, original, .. }: &CloneView| {
-        format!("the clone {name} keeps its copy of {original} until it expires; to erase it: quorate delete {name}")
+        format!(
+            "the clone {name} keeps its copy of {original} until it expires; to erase it: quorate delete {name}"
+        )
     };
     left.map(describe).collect()
 }

@@ -34,6 +34,7 @@ use crate::import::deploy::WantedNotes;
 use crate::import::existing_data::IntakeMode;
 use crate::output_format::{OutputFormat, print, print_json, print_note};
 use crate::releases::fetch::find_releases;
+use crate::releases::follow::{choose_copy_pause, has_clone_data};
 use crate::wait::WaitArgs;
 
 /// The first release also waits for the copy of the data, which no `--timeout` was chosen for.
@@ -225,7 +226,8 @@ impl RehearsalRun {
     async fn await_data(&self, client: &mut ApiClient) -> Result<Option<String>, ApiError> {
         let name = &self.clone.name;
         let stack = ServiceName::of_stack(name)?;
-        let until = Instant::now() + Duration::from_millis(DATA_PATIENCE.0);
+        let began = Instant::now();
+        let until = began + Duration::from_millis(DATA_PATIENCE.0);
         let mut line = crate::progress_line::ProgressLine::new(client.output);
         while Instant::now() < until {
             let selection = quorate_proto::ViewSelection::of_services(&[stack.as_str()]);
@@ -236,13 +238,13 @@ impl RehearsalRun {
             if let Some(why) = &clone.failure {
                 return Ok(Some(format!("{name} cannot get its data: {why}")));
             }
-            let data = view.data.get(&stack.first_slot().to_string());
-            if !view.services.contains_key(&stack) || data.is_some_and(|data| data.node.is_some()) {
+            if has_clone_data(&view, name) {
                 return Ok(None);
             }
+            let data = view.data.get(&stack.first_slot().to_string());
             let text = format!("copying the data of {}", self.project);
             line.show(&text, data.and_then(|data| data.wait_reason.as_deref()).unwrap_or(&text));
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(choose_copy_pause(began)).await;
         }
         Ok(Some(format!("{name} has not got its data within {DATA_PATIENCE}")))
     }

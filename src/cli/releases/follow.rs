@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use quorate_cockpit::change_words::shorten_member;
-use quorate_model::ids::Revision;
+use quorate_model::ids::{Revision, ServiceName};
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ListReleasesResponse, ProjectRelease, ReleaseFate, ReleaseTurn, ViewSelection};
 use quorate_view::{ClusterView, FollowedRun, InstanceState, ServiceFollower, ServiceProgress};
@@ -46,6 +46,8 @@ struct ReleaseFollower<'a> {
     unplaced_since: Option<Instant>,
     has_advised: bool,
     has_named_backup: bool,
+    /// True while the project is a clone whose data are being copied.
+    awaits_data: bool,
 }
 
 struct TriedInstance {
@@ -58,7 +60,8 @@ pub(crate) async fn wait_for_release(
     args: &WaitArgs,
     begun: BegunRelease<'_>,
 ) -> Result<(), ApiError> {
-    let until = Instant::now() + Duration::from_millis(args.timeout.0);
+    let began = Instant::now();
+    let until = began + Duration::from_millis(args.timeout.0);
     let _while_waiting = explain_interrupt(client.output, begun.project, begun.number);
     let mut follower = ReleaseFollower {
         services: ServiceFollower::new(begun.services.clone(), Revision(begun.revision)),
@@ -71,6 +74,7 @@ pub(crate) async fn wait_for_release(
         unplaced_since: None,
         has_advised: false,
         has_named_backup: false,
+        awaits_data: false,
     };
     loop {
         let pending = match follower.poll(client, args, until).await {
@@ -94,8 +98,22 @@ pub(crate) async fn wait_for_release(
         if Instant::now() >= until {
             return Err(timeout_error(args, &pending));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let pause = if follower.awaits_data { choose_copy_pause(began) } else { POLL_INTERVAL };
+        tokio::time::sleep(pause).await;
     }
+}
+
+/// How long to wait before the next look at a clone that gets its data. Each look makes the node build a view, and takes
+/// processor time from the copy and from the original.
+pub(crate) fn choose_copy_pause(began: Instant) -> Duration {
+    (began.elapsed() / 5).clamp(POLL_INTERVAL, Duration::from_secs(1))
+}
+
+/// False for a clone whose stack has yet to get its first data.
+pub(crate) fn has_clone_data(view: &ClusterView, clone: &str) -> bool {
+    let Ok(stack) = ServiceName::of_stack(clone) else { return true };
+    let data = view.data.get(&stack.first_slot().to_string());
+    !view.services.contains_key(&stack) || data.is_some_and(|data| data.node.is_some())
 }
 
 impl ReleaseFollower<'_> {
@@ -116,6 +134,7 @@ impl ReleaseFollower<'_> {
                 remedy,
             });
         }
+        self.awaits_data = view.find_clone(project).is_some() && !has_clone_data(&view, project);
         let list = fetch_releases(client, project).await?;
         let Some(release) = list.items.iter().find(|release| release.number == number) else {
             return Err(ApiError::new(
