@@ -47,7 +47,8 @@ impl FrontAnswer {
             Self::Redirect(_) => (StatusCode::PERMANENT_REDIRECT, ""),
             Self::UnknownName => (UNAVAILABLE, "No service has this host name."),
             Self::Closed => (UNAVAILABLE, "The settings for this host name are not loaded."),
-            Self::NeedsPassword => (StatusCode::UNAUTHORIZED, "This site needs a user and a password."),
+            // Caddy, which checks the passwords of single paths, sends no text either.
+            Self::NeedsPassword => (StatusCode::UNAUTHORIZED, ""),
             Self::Maintenance => (UNAVAILABLE, "This site is down for maintenance."),
             Self::NoInstance => (UNAVAILABLE, "No instance of this service is healthy."),
             Self::Overloaded => (UNAVAILABLE, "Too many requests are waiting."),
