@@ -173,6 +173,9 @@ def disturb(bed: Bed, moment: str, act: Callable[[], object]) -> None:
 def check_refresh(bed: Bed, login: str) -> None:
     bed.find_container("web", CLONE).query("insert into marks values ('stale')")
     bed.find_container("web").query("insert into marks values ('original0--fresh--')")
+    refused = bed.run(bed.write_clone(CLONE, "--refresh --backup deadbeef"))
+    kept = bed.find_container("web", CLONE).query("select text from marks")
+    bed.expect(refused.code and "stale" in kept, f"after a refresh from a wrong backup, the clone has the marks {kept}")
     took = bed.demand(bed.write_clone(CLONE, "--refresh")).seconds
     clone = bed.find_container("web", CLONE)
     marks = clone.query("select text from marks")
