@@ -10,29 +10,24 @@ use quorate_model::spec::{SpecDefaults, parse_service};
 use quorate_state::command::Command;
 use quorate_state::{DelegatedEnd, PartScope, PartSource, PartUpdate, State, codec, delegated_name};
 
-use crate::cells::{CELL_NAME, CellPair, ONE_OWNER};
+use crate::cells::{CELL_NAME, CellPair};
 use crate::faults::SimFault;
 use crate::host::messages::SimEvent;
 use crate::planted_bugs::{BugKind, SafetyRule};
 use crate::script::StepAction;
 use crate::tests::{finds_in, without_disasters};
 use crate::world::SimWorld;
-use crate::{PlantedBugs, SimOptions, run_cell};
+use crate::{Invariant, PlantedBugs, SimOptions, run_cell};
 
 const SECOND_US: u64 = 1_000_000;
 
-#[test]
-fn a_part_that_leads_to_other_decisions_than_the_whole_is_found() {
+pub(crate) fn find_misleading_part(invariant: Invariant) {
     let broken = [
         PlantedBugs::with_bug(BugKind::PartWithoutOperations),
         PlantedBugs::without_rules(&[SafetyRule::PartSaysWhatItCovers]),
     ];
     for bugs in broken {
-        finds_in(
-            &SimOptions { agents: true, ..without_disasters(bugs) },
-            200,
-            &["an_agent_decides_as_on_the_whole_state"],
-        );
+        finds_in(&SimOptions { agents: true, ..without_disasters(bugs) }, 200, &[invariant]);
     }
 }
 
@@ -122,9 +117,9 @@ fn count_places<const N: usize>(pair: &CellPair, slots: &[SlotId; N]) -> [(usize
     })
 }
 
-/// Cuts the cell off, and injects this fault into its hosts in turn, `gap_us` apart. Returns true if an instance had
-/// two owners.
-fn has_two_owners(bugs: PlantedBugs, fault: fn(usize) -> SimFault, gap_us: u64) -> bool {
+/// Cuts the cell off, and injects this fault into its hosts in turn, `gap_us` apart. Returns the invariant that
+/// this breaks.
+fn cut_cell_off(bugs: PlantedBugs, fault: fn(usize) -> SimFault, gap_us: u64) -> Option<Invariant> {
     let (mut pair, _) = begin_pair(bugs, ["normal"]);
     pair.cuts.push((8 * SECOND_US, 25 * SECOND_US, [true, true]));
     for turn in 0..60 {
@@ -132,23 +127,22 @@ fn has_two_owners(bugs: PlantedBugs, fault: fn(usize) -> SimFault, gap_us: u64) 
         pair.cell.ctx.schedule_after(1 + turn as u64 * gap_us, SimEvent::RunStep(step));
     }
     pair.run_until(22 * SECOND_US);
-    let violations = pair.into_outcome().violations;
-    assert!(violations.iter().all(|found| found.invariant == ONE_OWNER), "{violations:?}");
-    !violations.is_empty()
+    pair.into_outcome().violations.first().map(|found| found.invariant)
 }
 
-#[test]
-fn a_cell_that_falls_apart_is_waited_for() {
+pub(crate) fn find_parent_that_does_not_wait(invariant: Invariant) {
     let fault = |host| SimFault::Isolate { host, ms: 20_000 };
-    assert!(!has_two_owners(PlantedBugs::default(), fault, 0));
-    assert!(has_two_owners(PlantedBugs::without_rules(&[SafetyRule::ParentWaitsForCell]), fault, 0));
+    assert_eq!(cut_cell_off(PlantedBugs::default(), fault, 0), None);
+    let bugs = PlantedBugs::without_rules(&[SafetyRule::ParentWaitsForCell]);
+    assert_eq!(cut_cell_off(bugs, fault, 0), Some(invariant));
 }
 
-#[test]
-fn a_cell_whose_leaders_change_too_fast_to_order_a_stop_lets_its_leases_end() {
+/// The leaders of the cell change too fast to order a stop.
+pub(crate) fn find_cell_that_renews_its_leases(invariant: Invariant) {
     let fault = |to| SimFault::Transfer { to };
-    assert!(!has_two_owners(PlantedBugs::default(), fault, 200_000));
-    assert!(has_two_owners(PlantedBugs::without_rules(&[SafetyRule::CellWithholdsLeases]), fault, 200_000));
+    assert_eq!(cut_cell_off(PlantedBugs::default(), fault, 200_000), None);
+    let bugs = PlantedBugs::without_rules(&[SafetyRule::CellWithholdsLeases]);
+    assert_eq!(cut_cell_off(bugs, fault, 200_000), Some(invariant));
 }
 
 #[test]

@@ -17,11 +17,10 @@ use crate::host::process::{ServiceBehaviour, SimProcess};
 use crate::random::SimRandom;
 use crate::script::StepAction;
 use crate::world::SimWorld;
-use crate::{CoverageEvent, SimOptions, SimOutcome, releases};
+use crate::{CoverageEvent, Invariant, SimOptions, SimOutcome, releases};
 
 const STREAM: u64 = 0x6365_6c6c_5f6c_696e;
 pub(super) const CELL_NAME: &str = "site";
-pub(super) const ONE_OWNER: &str = "a_cell_runs_nothing_that_its_parent_has_taken_back";
 /// How often both worlds are compared, in microseconds of true time.
 const CHECK_INTERVAL_US: u64 = 10_000;
 
@@ -140,7 +139,7 @@ impl CellPair {
             if now_us >= self.checked_at_us + CHECK_INTERVAL_US {
                 self.checked_at_us = now_us;
                 if let Err(detail) = self.check_one_owner() {
-                    self.cell.record_violation(ONE_OWNER, detail);
+                    self.cell.record_violation(Invariant::ACellRunsNothingThatItsParentHasTakenBack, detail);
                 }
             }
         }
@@ -265,7 +264,7 @@ impl CellPair {
             match self.check_settled() {
                 Ok(()) => return,
                 Err(why) if at_us >= end_us => {
-                    self.cell.record_violation("after_the_heal_all_placeable_work_runs", why);
+                    self.cell.record_violation(Invariant::AfterTheHealAllPlaceableWorkRuns, why);
                 }
                 Err(_) => at_us += 500_000,
             }

@@ -9,17 +9,14 @@ use crate::faults::SimFault;
 use crate::planted_bugs::BugKind;
 use crate::script::{ClusterShape, Script};
 use crate::tests::{finds_in, without_disasters};
-use crate::{CoverageEvent, PlantedBugs, SimOptions, run};
-
-const NEWEST_DATA: &str = "nothing_starts_without_its_newest_data";
-const KEPT_DATA: &str = "no_newest_data_are_erased";
+use crate::{CoverageEvent, Invariant, PlantedBugs, SimOptions, run};
 
 fn options(script: Script, planted_bugs: PlantedBugs) -> SimOptions {
     SimOptions { script: Some(Arc::new(script)), planted_bugs, faults_ms: 12_000, ..SimOptions::default() }
 }
 
 #[track_caller]
-fn assert_only_the_bug_breaks(script: Script, bug: BugKind, invariant: &str) {
+fn assert_only_the_bug_breaks(script: Script, bug: BugKind, invariant: Invariant) {
     let whole = run(1, &options(script.clone(), PlantedBugs::default()));
     assert_eq!(whole.violations, []);
     assert!(whole.counts.contains_key(&CoverageEvent::LossesAllowed), "no operator had to decide");
@@ -27,16 +24,14 @@ fn assert_only_the_bug_breaks(script: Script, bug: BugKind, invariant: &str) {
     finds_in(&without_disasters(PlantedBugs::with_bug(bug)), 40, &[invariant]);
 }
 
-#[test]
-fn a_node_that_prepares_whatever_it_has_is_found() {
+pub(crate) fn find_node_that_prepares_any_folder(invariant: Invariant) {
     let script = Script::new(ClusterShape::default(), &["ledger"])
         .with_fault(3_000, SimFault::Wipe { host: 1, ms: 500 });
-    assert_only_the_bug_breaks(script, BugKind::PrepareAnyFolder, NEWEST_DATA);
+    assert_only_the_bug_breaks(script, BugKind::PrepareAnyFolder, invariant);
 }
 
-#[test]
-fn a_node_that_erases_what_it_must_keep_is_found() {
+pub(crate) fn find_node_that_erases_kept_data(invariant: Invariant) {
     let start_empty = Command::ChangeData("db/0".parse().unwrap(), DataChange::StartEmpty);
     let script = Script::new(ClusterShape::default(), &["db"]).with_request(3_000, start_empty);
-    assert_only_the_bug_breaks(script, BugKind::EraseKeptData, KEPT_DATA);
+    assert_only_the_bug_breaks(script, BugKind::EraseKeptData, invariant);
 }

@@ -79,6 +79,7 @@ pub(super) fn revert_log(hosts: &mut [SimHost], ctx: &mut SimContext, host: usiz
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Invariant;
     use crate::planted_bugs::SafetyRule;
     use crate::safety_rule_tests::{assert_breaks, assert_whole};
     use crate::script::{ClusterShape, Script};
@@ -99,7 +100,7 @@ mod tests {
     fn a_clone_that_is_taken_for_a_reboot_is_found() {
         assert_whole(cloned_hosts(false), 2);
         assert_whole(cloned_hosts(true), 2);
-        let found_by = ["no_claim_ends_while_its_instance_runs"];
+        let found_by = [Invariant::NoClaimEndsWhileItsInstanceRuns];
         assert_breaks(&[SafetyRule::CloneIsNoReboot], Some(cloned_hosts(false)), 2, &found_by);
     }
 
@@ -118,7 +119,7 @@ mod tests {
                 .with_fault(4_000, SimFault::RevertLog { host: 2, ms: 100 })
         };
         assert_whole(script(), 2);
-        let found_by = ["after_the_heal_all_placeable_work_runs"];
+        let found_by = [Invariant::AfterTheHealAllPlaceableWorkRuns];
         assert_breaks(&[SafetyRule::RevertedLogIsSentAgain], Some(script()), 5, &found_by);
     }
 }

@@ -10,7 +10,7 @@ use crate::faults::SimFault;
 use crate::planted_bugs::BugKind;
 use crate::script::{ClusterShape, Script};
 use crate::world::SimWorld;
-use crate::{PlantedBugs, SimOptions};
+use crate::{Invariant, PlantedBugs, SimOptions};
 
 /// The host with the planted bug.
 const HOST: usize = 1;
@@ -58,7 +58,8 @@ fn play(seed: u64, hosts: usize, leads: bool) -> Found {
     for at in TRANSFERS.into_iter().chain(before) {
         script = script.with_fault(at, SimFault::Transfer { to: HOST });
     }
-    let broken = PlantedBugs::with_bug(BugKind::UnequalApply).judged_only_by("no_exclusive_slot_runs_twice");
+    let broken =
+        PlantedBugs::with_bug(BugKind::UnequalApply).judged_only_by(Invariant::NoExclusiveSlotRunsTwice);
     let options =
         SimOptions { script: Some(Arc::new(script)), planted_bugs: broken, ..SimOptions::default() };
     let mut world = SimWorld::new(seed, &options);

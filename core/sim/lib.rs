@@ -6,12 +6,16 @@
 //!
 //! Invariants are checked against the hosts, not against State. Equal seeds produce equal worlds, byte for byte.
 
+#[cfg(test)]
+mod address_tests;
 mod addresses;
 mod advice;
 #[cfg(test)]
 mod cell_tests;
 mod cells;
 mod choices;
+#[cfg(test)]
+mod copy_fault_tests;
 mod copy_faults;
 mod coverage;
 mod data_choices;
@@ -28,6 +32,7 @@ mod growth_tests;
 mod hashes;
 mod host;
 mod inject_fault;
+mod invariant_names;
 mod invariants;
 mod jobs;
 mod join;
@@ -40,13 +45,19 @@ mod patience;
 #[cfg(test)]
 mod patience_tests;
 mod planted_bugs;
+#[cfg(test)]
+mod planted_fault_tests;
 mod playback;
 #[cfg(test)]
 mod power_cut_tests;
 mod pre_vote;
 mod previews;
 mod primaries;
+#[cfg(test)]
+mod primary_tests;
 mod proxied;
+#[cfg(test)]
+mod proxied_tests;
 mod raft_log;
 mod raft_model;
 mod random;
@@ -64,19 +75,23 @@ pub mod script;
 #[cfg(test)]
 mod seed_tests;
 mod shrink;
+#[cfg(test)]
+mod shutdown_tests;
 mod shutdowns;
+#[cfg(test)]
+mod sick_host_tests;
 mod sick_hosts;
 mod sites;
 mod stack_bed;
 #[cfg(test)]
 mod stack_tests;
+#[cfg(test)]
+mod standby_tests;
 mod standbys;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod two_host_tests;
-#[cfg(test)]
-mod view_tests;
 mod world;
 mod world_setup;
 
@@ -94,6 +109,7 @@ use world::SimWorld;
 pub use crate::coverage::CoverageEvent;
 pub use crate::faults::FenceDeviceFault;
 pub use crate::host::story::StoryLine;
+pub use crate::invariant_names::Invariant;
 pub use crate::options::{SimOptions, SimOutcome, Violation};
 pub use crate::planted_bugs::PlantedBugs;
 pub use crate::playback::Playback;

@@ -15,16 +15,15 @@ use quorate_state::command::{Actor, Command, Proposal};
 use quorate_state::incident_ledger::{AlertAspect, AlertTopic, IncidentMessage, ToldTopic};
 use quorate_view::{ClusterView, IncidentStep, IncidentTracker, Severity};
 
-use crate::PlantedBugs;
 use crate::choices::fork::WorldFork;
 use crate::choices::incidents::{DrawnIncident, parse_file};
-use crate::ground_truth::CheckResult;
 use crate::host::messages::{ProposalOrigin, SimMessage};
 use crate::host::node_view::{NodeKnowledge, can_answer, gather_rows};
 use crate::host::process::break_version;
 use crate::invariants::notified::check_notified;
 use crate::planted_bugs::BugKind;
 use crate::world::SimWorld;
+use crate::{Invariant, PlantedBugs};
 
 const SEEDS: Range<u64> = 7_000_000..7_000_008;
 const AFTER: Millis = Millis(2_000);
@@ -121,12 +120,13 @@ impl NotifyingWorld {
         self.run_for(6_000_000);
     }
 
-    fn wait_and_judge(&mut self) -> CheckResult {
+    fn wait_and_judge(&mut self) -> Result<(), (Invariant, String)> {
         self.run_for(LIMIT_US + 3_000_000);
         let services = self.fork.history.runs.values().map(|run| &run.process.slot.service);
         services
             .filter(|name| name.as_str() != SILENCED)
             .try_for_each(|name| check_notified(&self.fork, &self.inbox, name, LIMIT_US))
+            .map_err(|detail| (Invariant::AServiceThatStaysDownIsAnnounced, detail))
     }
 }
 
@@ -143,7 +143,7 @@ fn count_outages_as_told(view: &ClusterView, state: &mut State) {
 }
 
 /// Only the invariant returns an error. Anything else that goes wrong panics.
-fn run_world(seed: u64, bugs: PlantedBugs) -> CheckResult {
+fn run_world(seed: u64, bugs: PlantedBugs) -> Result<(), (Invariant, String)> {
     let mut drawn = DrawnIncident::draw(seed);
     let mut world = NotifyingWorld {
         fork: drawn.build_world(),
@@ -181,10 +181,7 @@ fn a_service_that_stays_down_is_notified_whatever_came_before() {
     }
 }
 
-#[test]
-fn an_open_incident_that_hides_an_outage_is_found() {
-    let mut seeds = SEEDS;
-    assert!(
-        seeds.any(|seed| run_world(seed, PlantedBugs::with_bug(BugKind::OpenIncidentHidesOutages)).is_err())
-    );
+pub(crate) fn find_in_messages(invariant: Invariant, bug: BugKind) {
+    let found = SEEDS.into_iter().find_map(|seed| run_world(seed, PlantedBugs::with_bug(bug)).err());
+    assert_eq!(found.map(|(broken, _)| broken), Some(invariant));
 }

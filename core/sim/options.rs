@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::script::{Expectation, Script, ScriptStep};
-use crate::{CommandCount, CoverageEvent, OperatorCommand, PlantedBugs, StoryLine};
+use crate::{CommandCount, CoverageEvent, Invariant, OperatorCommand, PlantedBugs, StoryLine};
 
 /// How a world is drawn.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,7 +105,7 @@ pub struct SimOutcome {
 pub struct Violation {
     /// The seed that reproduces the violation.
     pub seed: u64,
-    pub invariant: String,
+    pub invariant: Invariant,
     /// The number of the event at which the violation was found.
     pub step: u64,
     /// The true time of the violation, in milliseconds.

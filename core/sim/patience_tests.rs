@@ -11,7 +11,7 @@ use crate::patience::FIRST_SEED;
 use crate::planted_bugs::{BugKind, SafetyRule};
 use crate::script::{ClusterShape, Expectation, ExpectedFact, Script};
 use crate::tests::finds_in;
-use crate::{CoverageEvent, PlantedBugs, SimOptions, run};
+use crate::{CoverageEvent, Invariant, PlantedBugs, SimOptions, run};
 
 const CUT_MS: u64 = 5_000;
 const PINNED: &str = "exclusive: true, placement: {constraints: [node == n2]}";
@@ -141,17 +141,16 @@ fn silence_counts_after_a_pin_has_gone_only_if_the_guard_has_heard_of_it() {
         late = late.with_request(CUT_MS + ms, deploy("store", "exclusive: true"));
     }
     expect_places(late.clone(), &[(11_000, "store/0", &[1])]);
-    let twice = "no_exclusive_slot_runs_twice";
+    let twice = Invariant::NoExclusiveSlotRunsTwice;
     let bugs = PlantedBugs::without_rules(&[SafetyRule::PatienceHeldByGuard]).judged_only_by(twice);
     finds_in(&options(late, bugs), 3, &[twice]);
 }
 
-#[test]
-fn a_guard_that_ignores_patience_is_found() {
+pub(crate) fn find_guard_that_ignores_patience(invariant: Invariant) {
     for keys in ["exclusive: false", "state: data", COPIED, "on_isolation: 5s"] {
         let script = cut_off(ClusterShape::default(), &format!("{keys}, {ON_SECOND}"), 8_000);
         let options = options(script, PlantedBugs::with_bug(BugKind::IgnorePatience));
-        finds_in(&options, 1, &["only_what_could_run_twice_stops_without_a_lease"]);
+        finds_in(&options, 1, &[invariant]);
     }
 }
 

@@ -6,6 +6,8 @@
 #[cfg(test)]
 use std::collections::BTreeSet;
 
+use crate::Invariant;
+
 /// The bugs and disabled rules of a world. Always empty outside the simulator's tests.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PlantedBugs {
@@ -14,7 +16,7 @@ pub struct PlantedBugs {
     #[cfg(test)]
     rules_off: BTreeSet<SafetyRule>,
     #[cfg(test)]
-    only_invariant: Option<&'static str>,
+    only_invariant: Option<Invariant>,
 }
 
 #[cfg(test)]
@@ -28,7 +30,7 @@ impl PlantedBugs {
     }
 
     /// Checks only this invariant, because other checkers would notice the bug first.
-    pub(super) fn judged_only_by(self, invariant: &'static str) -> Self {
+    pub(super) fn judged_only_by(self, invariant: Invariant) -> Self {
         Self { only_invariant: Some(invariant), ..self }
     }
 }
@@ -45,13 +47,13 @@ impl PlantedBugs {
     }
 
     #[cfg(test)]
-    pub(super) fn judging_invariant(&self) -> Option<&'static str> {
+    pub(super) fn judging_invariant(&self) -> Option<Invariant> {
         self.only_invariant
     }
 
     #[cfg(not(test))]
     #[expect(clippy::unused_self, reason = "everything is judged outside of tests")]
-    pub(super) fn judging_invariant(&self) -> Option<&'static str> {
+    pub(super) fn judging_invariant(&self) -> Option<Invariant> {
         None
     }
 
@@ -131,7 +133,7 @@ pub(super) enum SafetyRule {
     ParentWaitsForCell,
 }
 
-/// Bugs that can be planted, at least one for each checker.
+/// Bugs that can be planted, at least one for each invariant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BugKind {
     /// Claims of a lost node are forgotten without evidence.
@@ -355,6 +357,28 @@ pub(super) enum BugKind {
     ClonesNeverExpire,
     /// The leader never concludes a proof.
     ProofsNeverEnd,
+    /// A member that finds no data runs `init` unasked.
+    EmptyMemberInitializes,
+    /// The planner stops the step of a release while it runs.
+    StepsAreCutShort,
+    /// State forgets which members are steps.
+    EveryMemberIsAServer,
+    /// The end of a release stops its servers, as if they were steps.
+    ReleaseStopsItsServers,
+    /// When a release is taken back, State forgets that its steps have run.
+    TakingBackForgetsSteps,
+    /// A release that has failed is recorded as done.
+    FailedReleaseIsDone,
+    /// The second of two overlapping instances is granted to another node.
+    PairIsSplit,
+    /// A node starts the first version of a service under every claim.
+    NodeKeepsFirstVersion,
+    /// A preview leaves out one of the instances that change.
+    PreviewOmitsInstance,
+    /// A preview says that a command takes no time at worst.
+    PreviewTakesNoTime,
+    /// The plan has no grants.
+    NothingIsGranted,
 }
 
 impl BugKind {

@@ -10,7 +10,7 @@ use crate::faults::SimFault;
 use crate::planted_bugs::BugKind;
 use crate::script::{ClusterShape, Script};
 use crate::world::SimWorld;
-use crate::{CoverageEvent, PlantedBugs, SimOptions, SimOutcome};
+use crate::{CoverageEvent, Invariant, PlantedBugs, SimOptions, SimOutcome};
 
 const CUT_MS: u64 = 4_000;
 
@@ -70,7 +70,7 @@ fn a_standby_that_trusts_its_clock_too_much_is_found() {
         (BugKind::AnyClockIsBelieved, [EXACT, UNSYNCHRONISED_BEHIND]),
     ] {
         let report = cut_power(clocks, "20s", PlantedBugs::with_bug(bug));
-        let broken = report.violations.first().map(|violation| violation.invariant.as_str());
-        assert_eq!(broken, Some("a_failover_stays_within_max_loss"), "{bug:?}");
+        let broken = report.violations.first().map(|violation| violation.invariant);
+        assert_eq!(broken, Some(Invariant::AFailoverStaysWithinMaxLoss), "{bug:?}");
     }
 }

@@ -18,10 +18,11 @@ use quorate_state::{OperationKind, State};
 use crate::faults::SimFault;
 use crate::host::SimHost;
 use crate::inject_fault::{find_leader, inject_fault};
+use crate::planted_bugs::BugKind;
 use crate::random::SimRandom;
 use crate::script::{ClusterShape, Script};
 use crate::world::SimWorld;
-use crate::{CoverageEvent, FenceDeviceFault, SimOptions, SimOutcome, rollouts};
+use crate::{CoverageEvent, FenceDeviceFault, Invariant, PlantedBugs, SimOptions, SimOutcome, rollouts};
 
 const SERVICES: [&str; 7] = ["db", "vital", "cache", "ledger", "web", "edge", "batch"];
 const LOOK_INTERVAL_US: u64 = 100_000;
@@ -32,6 +33,10 @@ const CALM_LOOKS: u64 = 8;
 
 /// Tests the preview of every kind of command in the world of a seed.
 pub fn try_previews(seed: u64, keep_transcript: bool) -> SimOutcome {
+    try_with_bugs(seed, keep_transcript, PlantedBugs::default())
+}
+
+pub(crate) fn try_with_bugs(seed: u64, keep_transcript: bool, planted_bugs: PlantedBugs) -> SimOutcome {
     let mut random = SimRandom::new(seed.rotate_left(8));
     let shape = ClusterShape {
         hosts: 4 + random.draw_index(2),
@@ -41,7 +46,7 @@ pub fn try_previews(seed: u64, keep_transcript: bool) -> SimOutcome {
     let script = Some(Arc::new(Script::new(shape, &SERVICES)));
     let mut world = SimWorld::new(
         seed,
-        &SimOptions { script, faults_ms: 86_400_000, keep_transcript, ..SimOptions::default() },
+        &SimOptions { script, faults_ms: 86_400_000, keep_transcript, planted_bugs, ..SimOptions::default() },
     );
     for behaviour in world.ctx.behaviours.values_mut() {
         (behaviour.ready_ms, behaviour.stop_ms) =
@@ -49,7 +54,7 @@ pub fn try_previews(seed: u64, keep_transcript: bool) -> SimOutcome {
     }
     let mut trial = PreviewTrial { world, random, asked_until_us: 0 };
     if let Err(detail) = trial.try_all_acts() {
-        trial.world.record_violation("previews_come_true", detail);
+        trial.world.record_violation(Invariant::PreviewsComeTrue, detail);
     }
     trial.world.into_outcome()
 }
@@ -186,13 +191,20 @@ impl PreviewTrial {
 
     fn preview_act(&self, command: &Command) -> Result<Preview, String> {
         let (state, observed) = self.observe_leader()?;
-        Ok(preview_commands(
+        let mut preview = preview_commands(
             &state,
             &observed,
             &detect(&observed, &state),
             std::slice::from_ref(command),
             PreviewOptions::default(),
-        ))
+        );
+        if self.world.ctx.has_bug(BugKind::PreviewOmitsInstance) {
+            preview.slots.pop();
+        }
+        if self.world.ctx.has_bug(BugKind::PreviewTakesNoTime) {
+            preview.worst_case = Some(Millis(0));
+        }
+        Ok(preview)
     }
 
     /// Submits a command and waits for the cluster to settle. Returns true if the command was accepted.

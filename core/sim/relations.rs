@@ -137,15 +137,7 @@ pub(super) fn keep_rebalancing(ctx: &SimContext, state: &State, plan: &mut Plan)
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::tests::{finds_in, without_disasters};
-    use crate::{PlantedBugs, run};
-
-    #[track_caller]
-    fn finds(bug: BugKind, invariant: &'static str) {
-        let options = without_disasters(PlantedBugs::with_bug(bug).judged_only_by(invariant));
-        finds_in(&SimOptions { relations: Some(true), heal_ms: 20_000, ..options }, 30, &[invariant]);
-    }
+    use crate::{SimOptions, run};
 
     #[test]
     fn worlds_with_relations_break_no_invariant() {
@@ -153,40 +145,5 @@ mod tests {
         for seed in 0..25 {
             assert_eq!(run(seed, &options).violations, []);
         }
-    }
-
-    #[test]
-    fn a_start_before_its_condition_is_found() {
-        finds(BugKind::IgnoreAfter, "nothing_is_placed_before_its_prerequisites");
-    }
-
-    #[test]
-    fn a_dependant_that_outlives_what_it_needs_is_found() {
-        finds(BugKind::NeedsIsOnlyAfter, "dependants_stop_first");
-    }
-
-    #[test]
-    fn a_companion_on_another_host_is_found() {
-        finds(BugKind::IgnoreWith, "companions_end_up_together");
-    }
-
-    #[test]
-    fn a_shared_host_despite_apart_is_found() {
-        finds(BugKind::IgnoreApart, "services_that_stay_apart_share_no_host");
-    }
-
-    #[test]
-    fn a_node_without_its_instance_is_found() {
-        finds(BugKind::SkipOneNode, "every_node_ends_up_with_one_instance");
-    }
-
-    #[test]
-    fn a_restart_during_a_hold_is_found() {
-        finds(BugKind::RestartHeld, "a_held_service_is_left_alone");
-    }
-
-    #[test]
-    fn rebalancing_that_never_ends_is_found() {
-        finds(BugKind::RestlessRebalance, "rebalancing_comes_to_rest");
     }
 }

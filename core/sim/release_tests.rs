@@ -8,12 +8,13 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{SpecDefaults, parse_service};
 use quorate_state::command::Command;
 
+use crate::Invariant;
 use crate::faults::SimFault;
 use crate::planted_bugs::SafetyRule;
 use crate::safety_rule_tests::{assert_breaks, assert_whole, assert_whole_without};
 use crate::script::{ClusterShape, Script};
 
-const TWO_STATES: [&str; 1] = ["equal_revision_means_equal_state_hash"];
+const TWO_STATES: [Invariant; 1] = [Invariant::EqualRevisionMeansEqualStateHash];
 
 fn use_new_release() -> Command {
     Command::RaiseLevel { to: FeatureLevel::NEWEST }

@@ -13,25 +13,28 @@ use crate::faults::{FenceDeviceFault, SimFault};
 use crate::planted_bugs::SafetyRule;
 use crate::script::{ClusterShape, Script};
 use crate::tests::without_disasters;
-use crate::{PlantedBugs, SimOptions, Violation, run};
-
-const DOUBLE_RUN: &str = "no_exclusive_slot_runs_twice";
+use crate::{Invariant, PlantedBugs, SimOptions, Violation, run};
 
 /// The invariants that detect a double run, or a state that becomes one if another node is fast enough.
-const DOUBLE_RUN_KIN: [&str; 5] = [
-    DOUBLE_RUN,
-    "no_claim_ends_while_its_instance_runs",
-    "nothing_starts_without_a_live_lease",
-    "nothing_starts_under_a_token_that_is_not_current",
-    "what_lost_its_lease_is_dead_by_its_deadline",
+const DOUBLE_RUN_KIN: [Invariant; 5] = [
+    Invariant::NoExclusiveSlotRunsTwice,
+    Invariant::NoClaimEndsWhileItsInstanceRuns,
+    Invariant::NothingStartsWithoutALiveLease,
+    Invariant::NothingStartsUnderATokenThatIsNotCurrent,
+    Invariant::WhatLostItsLeaseIsDeadByItsDeadline,
 ];
 
 /// Checks that without these rules, a random or scripted world breaks one of `invariants` within `seeds` seeds.
 #[track_caller]
-pub(super) fn assert_breaks(rules: &[SafetyRule], script: Option<Script>, seeds: u64, invariants: &[&str]) {
+pub(super) fn assert_breaks(
+    rules: &[SafetyRule],
+    script: Option<Script>,
+    seeds: u64,
+    invariants: &[Invariant],
+) {
     let options =
         SimOptions { script: script.map(Arc::new), ..without_disasters(PlantedBugs::without_rules(rules)) };
-    let expected = |found: &Violation| invariants.contains(&found.invariant.as_str());
+    let expected = |found: &Violation| invariants.contains(&found.invariant);
     let found = (0..seeds).find_map(|seed| run(seed, &options).violations.into_iter().find(expected));
     let Some(found) = found else { panic!("{seeds} worlds without {rules:?} do not break so") };
     println!("without {rules:?}: seed {}: {}: {}", found.seed, found.invariant, found.detail);
@@ -40,9 +43,9 @@ pub(super) fn assert_breaks(rules: &[SafetyRule], script: Option<Script>, seeds:
 /// Checks the same as [`assert_breaks`], but accepts only a double run.
 #[track_caller]
 fn assert_double_run(rules: &[SafetyRule], script: Option<Script>, seeds: u64) {
-    let broken = PlantedBugs::without_rules(rules).judged_only_by(DOUBLE_RUN);
+    let broken = PlantedBugs::without_rules(rules).judged_only_by(Invariant::NoExclusiveSlotRunsTwice);
     let options = SimOptions { script: script.map(Arc::new), ..without_disasters(broken) };
-    let doubled = |found: &Violation| found.invariant == DOUBLE_RUN;
+    let doubled = |found: &Violation| found.invariant == Invariant::NoExclusiveSlotRunsTwice;
     let found = (0..seeds).find_map(|seed| run(seed, &options).violations.into_iter().find(doubled));
     let Some(found) = found else { panic!("nothing runs twice in {seeds} worlds without {rules:?}") };
     println!("without {rules:?}: seed {}: {}", found.seed, found.detail);
@@ -223,7 +226,7 @@ fn voter_wiped_behind_a_cut() -> Script {
 #[test]
 fn a_wiped_disk_that_comes_back_as_the_same_voter_is_found() {
     // Two different logs are both committed, so every claim in them exists twice.
-    let kin = ["equal_revision_means_equal_state_hash", "acknowledged_commands_are_never_lost"];
+    let kin = [Invariant::EqualRevisionMeansEqualStateHash, Invariant::AcknowledgedCommandsAreNeverLost];
     assert_breaks(&[SafetyRule::WipedIsNewVoter], Some(voter_wiped_behind_a_cut()), 20, &kin);
     assert_whole(voter_wiped_behind_a_cut(), 3);
 }
@@ -313,7 +316,7 @@ fn assert_lost_change_needs(services: &[&str], change: &Command, rejoins_from: u
         let script = Some(Arc::new(change_in_what_is_gone(services, change, at)));
         let options =
             SimOptions { script, planted_bugs: PlantedBugs::without_rules(rules), ..SimOptions::default() };
-        run(seed, &options).violations.iter().any(|found| DOUBLE_RUN_KIN.contains(&found.invariant.as_str()))
+        run(seed, &options).violations.iter().any(|found| DOUBLE_RUN_KIN.contains(&found.invariant))
     };
     let world = worlds.find(|world| is_broken(rules, *world));
     assert!(!is_broken(&rules[1..], world.expect("no world breaks without the rule")));
@@ -350,7 +353,11 @@ fn former_member_that_has_applied_what_is_gone() -> Script {
 
 #[test]
 fn a_former_member_that_is_taken_for_one_is_found() {
-    let kin = ["equal_revision_means_equal_state_hash", "acknowledged_commands_are_never_lost", DOUBLE_RUN];
+    let kin = [
+        Invariant::EqualRevisionMeansEqualStateHash,
+        Invariant::AcknowledgedCommandsAreNeverLost,
+        Invariant::NoExclusiveSlotRunsTwice,
+    ];
     assert_breaks(
         &[SafetyRule::FormerMembersStayOut],
         Some(former_member_that_has_applied_what_is_gone()),

@@ -1,4 +1,4 @@
-//! Runs a hundred seeded worlds against the real decision code; `tests/long.sh seeds` draws thousands. No invariant may
+//! Runs 300 seeded worlds against the real decision code; `tests/long.sh seeds` draws thousands. No invariant may
 //! break, and the rare cases must actually occur. A failure names the seed that reproduces it:
 //! `quorate sim --kind cluster --seed N`.
 
@@ -112,6 +112,16 @@ fn seeds_50_to_99_break_no_invariant() {
 }
 
 #[test]
+fn seeds_100_to_199_break_no_invariant() {
+    clean(100..200);
+}
+
+#[test]
+fn seeds_200_to_299_break_no_invariant() {
+    clean(200..300);
+}
+
+#[test]
 fn a_failover_to_a_missing_copy_ends_when_the_newest_data_return() {
     run_without_violation([264_500_234]);
 }
@@ -188,6 +198,7 @@ fn worlds_that_once_broke_an_invariant_stay_clean() {
         (17_179_901_009, "a node that replays an old recovery"),
         (17_179_902_979, "the end of a run that is due when a move is called off"),
         (17_179_903_396, "a copy that is chosen in the entry that answers a restore"),
+        (34_359_738_414, "a clone whose host is gone for good"),
     ];
     for (seed, about) in worlds {
         let outcome = run(seed, &SimOptions { site: u64::is_multiple_of(seed, 2), ..SimOptions::default() });

@@ -79,7 +79,7 @@ pub fn shrink_world(seed: u64, options: &SimOptions) -> Option<ShrunkWorld> {
         ..
     } = search;
     steps.sort_by_key(|step| step.at_us);
-    let about = format!("breaks: {}", violation.invariant.replace('_', " "));
+    let about = format!("breaks: {}", violation.invariant.to_words());
     let world = WorldSource::Drawn { site: base.site, faults: base.faults, operators, chance, upgrades };
     let scenario = Scenario { about, seed, world, lasts_ms: base.faults_ms, steps, expect: Vec::new() };
     Some(ShrunkWorld { scenario, violation, drawn: count, runs })

@@ -21,7 +21,7 @@ use crate::planted_bugs::BugKind;
 use crate::random::SimRandom;
 use crate::script::{ClusterShape, Script};
 use crate::world::SimWorld;
-use crate::{PlantedBugs, SimOptions};
+use crate::{Invariant, PlantedBugs, SimOptions};
 
 /// The host that has the existing data, and that the keeper prefers.
 const HOME: usize = 1;
@@ -179,7 +179,7 @@ impl Stack {
     }
 
     #[track_caller]
-    fn breaks(self, invariant: &str) {
+    fn breaks(self, invariant: Invariant) {
         let ended = self.run_until(u64::MAX);
         ended.assert(ended.world.violation().is_some_and(|violation| violation.invariant == invariant));
     }
@@ -200,7 +200,7 @@ fn existing_data_are_waited_for_if_their_host_dies_or_is_cut_off_right_after_the
     let script = deploying(with_data(vec![keeper(NO_LOSS)])).with_fault(DEPLOY_MS + 10, REBOOT);
     Stack::new(1, &script, Some(BugKind::ForgetExistingData))
         .with_existing_data()
-        .breaks("nothing_starts_without_its_newest_data");
+        .breaks(Invariant::NothingStartsWithoutItsNewestData);
 }
 
 #[test]
@@ -225,17 +225,15 @@ fn a_standby_copy_does_not_stand_in_for_a_folder_that_has_got_a_further_volume()
     };
     let stack = add_volume(None).passes();
     stack.assert(stack.starts.last().is_some_and(|start| start.found == EXISTING));
-    add_volume(Some(BugKind::ForgetExistingData)).breaks("a_failover_stays_within_max_loss");
+    add_volume(Some(BugKind::ForgetExistingData)).breaks(Invariant::AFailoverStaysWithinMaxLoss);
 }
 
-#[test]
-fn a_first_start_waits_for_the_repository_and_gets_its_backup_although_a_node_dies() {
+/// A first start waits for the repository, and gets its backup although a node dies.
+pub(crate) fn find_first_start_without_backup(invariant: Invariant) {
     let script = deploying(Command::Deploy { spec: keeper(WITH_BACKUP) }).with_fault(4_400, REBOOT);
     let stack = Stack::new(1, &script, None).with_backup(4_000).passes();
     stack.assert_first_start(|start| start.host != HOME && start.found == BACKUP);
-    Stack::new(1, &script, Some(BugKind::UnreadableIsEmpty))
-        .with_backup(4_000)
-        .breaks("nothing_starts_without_its_backup");
+    Stack::new(1, &script, Some(BugKind::UnreadableIsEmpty)).with_backup(4_000).breaks(invariant);
 }
 
 #[test]
@@ -263,8 +261,8 @@ fn a_restore_keeps_what_it_replaces_through_a_change_of_leader_and_the_loss_of_i
         });
     }
     for (bug, invariant) in [
-        (BugKind::ForgetChosenBackup, "nothing_starts_without_its_backup"),
-        (BugKind::RestoreOverwrites, "no_newest_data_are_erased"),
+        (BugKind::ForgetChosenBackup, Invariant::NothingStartsWithoutItsBackup),
+        (BugKind::RestoreOverwrites, Invariant::NoNewestDataAreErased),
     ] {
         Stack::new(1, &script, Some(bug)).with_backup(0).breaks(invariant);
     }
@@ -276,17 +274,21 @@ fn sharing(state: &str, writer_keys: &str) -> Script {
 
 #[track_caller]
 fn assert_keeper_outlasts_writer(script: &Script) {
-    let stack = Stack::new(1, script, None).passes();
-    stack.assert(stack.starts.len() > 1);
-    Stack::new(1, script, Some(BugKind::ForgetWriters)).breaks("a_keeper_outlasts_its_writers");
+    assert_writer_is_awaited(Invariant::AKeeperOutlastsItsWriters, script);
 }
 
-#[test]
-fn a_keeper_gets_other_data_only_after_its_writers_have_stopped() {
+#[track_caller]
+fn assert_writer_is_awaited(invariant: Invariant, script: &Script) {
+    let stack = Stack::new(1, script, None).passes();
+    stack.assert(stack.starts.len() > 1);
+    Stack::new(1, script, Some(BugKind::ForgetWriters)).breaks(invariant);
+}
+
+pub(crate) fn find_other_data_under_a_writer(invariant: Invariant) {
     let start_empty = Command::ChangeData(keeper_slot(), DataChange::StartEmpty);
     let script = sharing(NO_LOSS, NORMAL).with_request(RUNNING_MS, start_empty);
-    assert_keeper_outlasts_writer(&script);
-    assert_keeper_outlasts_writer(&script.with_request(4_000, hold_writer()));
+    assert_writer_is_awaited(invariant, &script);
+    assert_writer_is_awaited(invariant, &script.with_request(4_000, hold_writer()));
 }
 
 #[test]

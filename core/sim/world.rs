@@ -23,7 +23,8 @@ use crate::sites::clone_faults::CloneFaults;
 use crate::sites::database_faults::DatabaseFaults;
 use crate::sites::release_faults::ReleaseFaults;
 use crate::{
-    CoverageEvent, SimOptions, SimOutcome, Violation, faults, join, recovery, releases, scenario, world_setup,
+    CoverageEvent, Invariant, SimOptions, SimOutcome, Violation, faults, join, recovery, releases, scenario,
+    world_setup,
 };
 
 /// The shortest and longest time between two ticks of a host, in true microseconds.
@@ -297,15 +298,15 @@ impl SimWorld {
     }
 
     /// Records the first violation, which ends the run; later ones would follow from it.
-    pub(super) fn record_violation(&mut self, invariant: &'static str, detail: String) {
+    pub(super) fn record_violation(&mut self, invariant: Invariant, detail: String) {
         if !self.violations.is_empty() {
             return;
         }
         self.ctx.write_transcript(format_args!("VIOLATION of {invariant}: {detail}"));
-        self.ctx.tell_story("VIOLATED", format_args!("{}: {detail}", invariant.replace('_', " ")));
+        self.ctx.tell_story("VIOLATED", format_args!("{}: {detail}", invariant.to_words()));
         self.violations.push(Violation {
             seed: self.seed,
-            invariant: invariant.to_owned(),
+            invariant,
             step: self.ctx.step_count,
             at_ms: self.ctx.now_us / 1_000,
             detail,

@@ -7,12 +7,10 @@ use quorate_model::data::MaxLoss;
 use quorate_model::ids::{SlotId, Token};
 use quorate_state::{Act, DataHome, State};
 
+use crate::Invariant;
 use crate::ground_truth::{CheckResult, TrueEvent};
 use crate::host::process::SimProcess;
 use crate::world::SimWorld;
-
-pub(super) const RUNS_TWICE: &str = "advice_never_runs_anything_twice";
-pub(super) const LOSES_DATA: &str = "advice_loses_only_data_that_it_names";
 
 #[derive(Clone, Default)]
 pub(super) struct HarmJudge {
@@ -68,7 +66,7 @@ impl HarmJudge {
         &mut self,
         event: &TrueEvent,
         world: &SimWorld,
-    ) -> Result<(), (&'static str, String)> {
+    ) -> Result<(), (Invariant, String)> {
         match event {
             TrueEvent::Committed { state, .. } => {
                 // Before any advice, a generation on which nothing has run yet may hold any data.
@@ -92,8 +90,10 @@ impl HarmJudge {
                 }
                 let Some(act) = self.last_act.clone() else { return Ok(()) };
                 let blame = |invariant, detail| (invariant, format!("after the advice `{act}`, {detail}"));
-                check_alone(*host, process, world).map_err(|detail| blame(RUNS_TWICE, detail))?;
-                self.check_data(process, earlier).map_err(|detail| blame(LOSES_DATA, detail))?;
+                check_alone(*host, process, world)
+                    .map_err(|detail| blame(Invariant::AdviceNeverRunsAnythingTwice, detail))?;
+                self.check_data(process, earlier)
+                    .map_err(|detail| blame(Invariant::AdviceLosesOnlyDataThatItNames, detail))?;
             }
             _ => {}
         }

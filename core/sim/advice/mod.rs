@@ -8,7 +8,7 @@ mod acts;
 mod harm;
 mod reading;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod trouble;
 
 use quorate_state::Act;
@@ -23,7 +23,7 @@ use crate::inject_fault::find_leader;
 use crate::random::SimRandom;
 use crate::recovery::is_former_member;
 use crate::world::SimWorld;
-use crate::{CoverageEvent, SimOptions};
+use crate::{CoverageEvent, Invariant, SimOptions};
 
 const STREAM: u64 = 0x6164_7669_6365_5f31;
 /// Tests name sites with lower seeds, whose course must not change with every new piece of advice.
@@ -131,7 +131,9 @@ impl SimAdvisor {
                 Progress::Awaited => return,
                 Progress::Ended => world.ctx.count_event(CoverageEvent::AdviceEndedTrouble),
                 Progress::LedOn => world.ctx.count_event(CoverageEvent::AdviceLedToMore),
-                Progress::Failed(detail) => world.blame_advice(trouble::INVARIANT, detail),
+                Progress::Failed(detail) => {
+                    world.blame_advice(Invariant::AdviceEndsTheTroubleThatItWasGivenFor, detail);
+                }
             }
         }
         self.followed = if pieces_left > 0 { self.follow_one(world, reading.pieces) } else { None };
@@ -240,7 +242,7 @@ impl SimWorld {
         }
     }
 
-    fn blame_advice(&mut self, invariant: &'static str, detail: String) {
+    fn blame_advice(&mut self, invariant: Invariant, detail: String) {
         if self.ctx.planted_bugs.judging_invariant().is_none_or(|only| only == invariant) {
             self.record_violation(invariant, detail);
         }

@@ -5,13 +5,12 @@ use std::sync::Arc;
 use quorate_model::ids::OperationId;
 use quorate_state::Act;
 
-use super::{harm, trouble};
 use crate::faults::SimFault;
 use crate::host::messages::SimFenceAttempt;
 use crate::planted_bugs::BugKind;
 use crate::script::{ClusterShape, Script};
 use crate::world::SimWorld;
-use crate::{CoverageEvent, PlantedBugs, SimOptions, run};
+use crate::{CoverageEvent, Invariant, PlantedBugs, SimOptions, run};
 
 /// Three hosts with one service, which have no fault before the operator goes on call.
 fn build_options(service: &str, planted_bugs: PlantedBugs) -> SimOptions {
@@ -25,27 +24,12 @@ fn build_options(service: &str, planted_bugs: PlantedBugs) -> SimOptions {
 }
 
 /// The first world in which the invariant finds the bug must be sound without it.
-fn assert_found(bug: BugKind, invariant: &'static str, service: &str) {
+pub(crate) fn find_in_advice(invariant: Invariant, bug: BugKind, service: &str) {
     let planted = build_options(service, PlantedBugs::with_bug(bug).judged_only_by(invariant));
     let is_found =
         |seed: &u64| run(*seed, &planted).violations.iter().any(|found| found.invariant == invariant);
     let seed = (1..100).find(is_found).expect("no world shows the bug");
     assert_eq!(run(seed, &build_options(service, PlantedBugs::default())).violations, []);
-}
-
-#[test]
-fn powering_the_old_majority_on_runs_a_service_twice() {
-    assert_found(BugKind::AdviceForgetsRecovery, harm::RUNS_TWICE, "vital");
-}
-
-#[test]
-fn powering_a_former_member_on_does_not_bring_it_back() {
-    assert_found(BugKind::AdviceForgetsRecovery, trouble::INVARIANT, "vital");
-}
-
-#[test]
-fn a_loss_that_the_advice_does_not_name_is_found() {
-    assert_found(BugKind::AdviceHidesLoss, harm::LOSES_DATA, "db");
 }
 
 #[test]
@@ -94,8 +78,8 @@ fn a_late_power_cut_excuses_only_the_advice_that_was_followed_after_its_device_w
         while world.is_running() {
             world.run_next_event();
         }
-        world.violation().map(|found| found.invariant.to_string())
+        world.violation().map(|found| found.invariant)
     };
     assert_eq!(find_breach(world.ctx.now_us - 1), None);
-    assert_eq!(find_breach(world.ctx.now_us + 1).as_deref(), Some(trouble::INVARIANT));
+    assert_eq!(find_breach(world.ctx.now_us + 1), Some(Invariant::AdviceEndsTheTroubleThatItWasGivenFor));
 }

@@ -11,7 +11,6 @@ use super::reading::{PieceOfAdvice, Reading, read_refusal};
 use crate::operator::newest_state;
 use crate::world::SimWorld;
 
-pub(super) const INVARIANT: &str = "advice_ends_the_trouble_that_it_was_given_for";
 /// Longer than any wait that ends by itself in a world without faults.
 const PATIENCE_US: u64 = 40_000_000;
 

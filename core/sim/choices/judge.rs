@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use quorate_model::ids::NodeId;
 use quorate_state::plan_report::{Choice, ChoiceAction, Comeback, Decision, NodeLoss, Question};
 
-use crate::Violation;
 use crate::choices::conditions::{check_decision, check_race, check_viewer, is_gain_hidden};
 use crate::choices::forecast::{InstancePromise, JudgedForecast, PowerPromise, TrueOutcome};
 use crate::choices::fork::WorldFork;
@@ -15,20 +14,13 @@ use crate::host::SimHost;
 use crate::invariants::{
     choice_advice, choice_effect, choice_loss, choice_power, choice_target, choice_time, loss_trigger,
 };
-
-pub(crate) const RIGHT_TARGET: &str = "what_is_foretold_to_run_runs_there";
-pub(crate) const RIGHT_TIME: &str = "a_restart_comes_when_it_is_foretold";
-pub(crate) const RIGHT_POWER: &str = "a_host_is_powered_off_as_foretold";
-pub(crate) const BOUNDED_LOSS: &str = "a_loss_never_exceeds_its_forecast";
-pub(crate) const RIGHT_TRIGGER: &str = "a_failover_waits_for_the_foretold_evidence";
-pub(crate) const HELPFUL_ADVICE: &str = "advice_helps";
-pub(crate) const EFFECTIVE_CHOICE: &str = "an_offered_choice_changes_something";
+use crate::{Invariant, Violation};
 
 /// How long a fork is watched, after a choice, for something that the forecast rules out. The world in which nobody acts
 /// is watched until its last timer has ended.
 const WATCH_US: u64 = 3_000_000;
 
-type NamedCheck = (&'static str, CheckResult);
+type NamedCheck = (Invariant, CheckResult);
 
 /// A moment at which some nodes were looked at.
 pub(crate) struct DecisionMoment {
@@ -78,7 +70,7 @@ pub(crate) struct ChoiceJudge {
     pub(crate) repeats_choices: bool,
     taken_before: Vec<ChoiceAction>,
     /// The invariant and the title of each find, so that a second moment does not repeat it.
-    found: BTreeSet<(String, String)>,
+    found: BTreeSet<(Invariant, String)>,
     report: ChoicesReport,
 }
 
@@ -119,9 +111,9 @@ impl ChoiceJudge {
         let off_in_ms = self.waiting.find_power_cut(&host.name, forecast.made_us);
         let lease = state.cluster.settings.terms.lease;
         let mut checks = check_forecast(&forecast, &truth);
-        checks.push((RIGHT_TARGET, choice_target::check_listed(loss, host)));
+        checks.push((Invariant::WhatIsForetoldToRunRunsThere, choice_target::check_listed(loss, host)));
         checks.push((
-            RIGHT_TRIGGER,
+            Invariant::AFailoverWaitsForTheForetoldEvidence,
             loss_trigger::check_triggers(&forecast, &triggers, &truth, off_in_ms, lease),
         ));
         let title = format!("on {}, if {} dies", start.world.hosts[*viewer].name, host.name);
@@ -173,7 +165,7 @@ impl ChoiceJudge {
                 let lines = vec![format!("the decisions: {decisions:?}")];
                 self.record_finds(
                     &FindSubject { at_us: made_us, title, lines },
-                    vec![(RIGHT_POWER, checked)],
+                    vec![(Invariant::AHostIsPoweredOffAsForetold, checked)],
                     None,
                 );
             }
@@ -191,7 +183,7 @@ impl ChoiceJudge {
         let offered = choice_advice::check_offered(decision);
         self.record_finds(
             &shown.describe(&decision.advised, Vec::new()),
-            vec![(HELPFUL_ADVICE, offered)],
+            vec![(Invariant::AdviceHelps, offered)],
             None,
         );
         let Some(wait) = decision.find_choice(&ChoiceAction::Wait) else { return };
@@ -241,7 +233,11 @@ impl ChoiceJudge {
         let accepted = choice_effect::check_accepted(&taken.answer);
         let Some(forecast) = shown.read_forecast(choice).filter(|_| accepted.is_ok()) else {
             let subject = shown.describe(&choice.action, Vec::new());
-            self.record_finds(&subject, vec![(EFFECTIVE_CHOICE, accepted)], Some(&taken.fork));
+            self.record_finds(
+                &subject,
+                vec![(Invariant::AnOfferedChoiceChangesSomething, accepted)],
+                Some(&taken.fork),
+            );
             return JudgingResult::Judged;
         };
         let question = Some(&shown.decision.question);
@@ -250,10 +246,13 @@ impl ChoiceJudge {
         let is_measurable =
             !is_gain_hidden(choice, wait) && !forecast.promises.iter().any(|it| it.is_place_open);
         if is_measurable {
-            checks.push((EFFECTIVE_CHOICE, choice_effect::check_changed(&truth, waited)));
+            checks.push((
+                Invariant::AnOfferedChoiceChangesSomething,
+                choice_effect::check_changed(&truth, waited),
+            ));
         }
         if is_measurable && choice.action == shown.decision.advised {
-            checks.push((HELPFUL_ADVICE, choice_advice::check_helped(&truth, waited)));
+            checks.push((Invariant::AdviceHelps, choice_advice::check_helped(&truth, waited)));
         }
         let mut lines = forecast.describe_beside(&truth);
         lines.push(format!("without the choice: {:?}", waited.returns));
@@ -265,7 +264,7 @@ impl ChoiceJudge {
     pub(crate) fn record_failed_setup(&mut self, why: String) {
         let subject =
             FindSubject { at_us: self.waiting.now_us(), title: "setup".to_owned(), lines: Vec::new() };
-        self.record_finds(&subject, vec![("the_drawn_incident_happens", Err(why))], None);
+        self.record_finds(&subject, vec![(Invariant::TheDrawnIncidentHappens, Err(why))], None);
     }
 
     fn count_case(&mut self, case: JudgedCase) {
@@ -281,10 +280,10 @@ impl ChoiceJudge {
         }
         for (invariant, checked) in checks {
             let Err(problem) = checked else { continue };
-            if self.found.insert((invariant.to_owned(), subject.title.clone())) {
+            if self.found.insert((invariant, subject.title.clone())) {
                 self.report.violations.push(Violation {
                     seed: self.seed,
-                    invariant: invariant.to_owned(),
+                    invariant,
                     step: fork.world.ctx.step_count,
                     at_ms: subject.at_us / 1_000,
                     detail: format!("{}: {problem}\n  {}", subject.title, subject.lines.join("\n  ")),
@@ -336,10 +335,10 @@ impl ShownDecision<'_> {
 
 fn check_forecast(forecast: &JudgedForecast, truth: &TrueOutcome) -> Vec<NamedCheck> {
     vec![
-        (RIGHT_TARGET, choice_target::check_targets(forecast, truth)),
-        (RIGHT_TIME, choice_time::check_times(forecast, truth)),
-        (RIGHT_POWER, choice_power::check_power(forecast, truth)),
-        (BOUNDED_LOSS, choice_loss::check_losses(forecast, truth)),
+        (Invariant::WhatIsForetoldToRunRunsThere, choice_target::check_targets(forecast, truth)),
+        (Invariant::ARestartComesWhenItIsForetold, choice_time::check_times(forecast, truth)),
+        (Invariant::AHostIsPoweredOffAsForetold, choice_power::check_power(forecast, truth)),
+        (Invariant::ALossNeverExceedsItsForecast, choice_loss::check_losses(forecast, truth)),
     ]
 }
 

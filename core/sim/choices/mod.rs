@@ -13,7 +13,7 @@ pub(crate) mod incidents;
 mod judge;
 pub(crate) mod report;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use quorate_detect::detect;
 use quorate_plan::Planner;
@@ -33,8 +33,13 @@ pub fn try_choices(seed: u64) -> ChoicesReport {
 
 /// The bugs change only what the viewers are told, so a seed has the same world with and without them.
 fn try_with_bugs(seed: u64, bugs: &PlantedBugs) -> ChoicesReport {
-    let mut drawn = DrawnIncident::draw(seed);
-    let mut judge = ChoiceJudge::new(seed, drawn.build_world());
+    let drawn = DrawnIncident::draw(seed);
+    let world = drawn.build_world();
+    judge_world(seed, drawn, world, bugs)
+}
+
+fn judge_world(seed: u64, mut drawn: DrawnIncident, world: WorldFork, bugs: &PlantedBugs) -> ChoicesReport {
+    let mut judge = ChoiceJudge::new(seed, world);
     if let Err(why) = run_incident(&mut drawn, &mut judge, bugs) {
         judge.record_failed_setup(why);
     }

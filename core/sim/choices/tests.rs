@@ -3,17 +3,13 @@
 use quorate_model::units::Millis;
 
 use super::incidents::{DrawnIncident, SimIncident, parse_file};
-use super::judge::{
-    BOUNDED_LOSS, EFFECTIVE_CHOICE, HELPFUL_ADVICE, RIGHT_POWER, RIGHT_TARGET, RIGHT_TIME, RIGHT_TRIGGER,
-};
 use super::report::{ChoicesReport, JudgedAction, JudgedCase, JudgedQuestion, JudgingResult};
-use super::{try_choices, try_with_bugs};
-use crate::PlantedBugs;
+use super::{judge_world, try_choices, try_with_bugs};
 use crate::planted_bugs::BugKind;
+use crate::{Invariant, PlantedBugs};
 
 /// Checks that the invariant finds the bug in one of the first worlds that fit, and finds nothing there without it.
-#[track_caller]
-fn finds(bug: BugKind, invariant: &str, fits: impl Fn(&DrawnIncident) -> bool) {
+pub(crate) fn find_in_choices(invariant: Invariant, bug: BugKind, fits: fn(&DrawnIncident) -> bool) {
     let is_found = |report: &ChoicesReport| report.violations.iter().any(|it| it.invariant == invariant);
     let seeds = (0..2_000_u64).filter(|seed| {
         let drawn = DrawnIncident::draw(*seed);
@@ -28,53 +24,29 @@ fn finds(bug: BugKind, invariant: &str, fits: impl Fn(&DrawnIncident) -> bool) {
     assert!(!is_found(&without), "{}", without.format_text());
 }
 
-fn is_cut_with_late_fence(drawn: &DrawnIncident) -> bool {
+pub(crate) fn is_cut_with_late_fence(drawn: &DrawnIncident) -> bool {
     drawn.first == SimIncident::Cut && drawn.fences_automatically && drawn.fencing_delay >= Millis(11_000)
 }
 
-#[test]
-fn a_host_that_is_wrongly_announced_as_powered_off_is_found() {
-    finds(BugKind::WrongHostPoweredOff, RIGHT_POWER, is_cut_with_late_fence);
+pub(crate) fn is_death_with_fence(drawn: &DrawnIncident) -> bool {
+    drawn.first == SimIncident::Kill && drawn.fences_automatically
 }
 
-#[test]
-fn a_minority_that_is_not_told_of_its_fence_is_found() {
-    finds(BugKind::MinorityExpectsNoFence, RIGHT_POWER, is_cut_with_late_fence);
+pub(crate) fn is_death_with_late_fence(drawn: &DrawnIncident) -> bool {
+    drawn.first == SimIncident::Kill && drawn.fencing_delay >= Millis(11_000)
 }
 
-#[test]
-fn advice_to_fence_without_need_is_found() {
-    let fits = |drawn: &DrawnIncident| drawn.first == SimIncident::Kill && drawn.fences_automatically;
-    finds(BugKind::NeedlessFenceAdvised, HELPFUL_ADVICE, fits);
-    finds(BugKind::NeedlessFenceAdvised, EFFECTIVE_CHOICE, fits);
+pub(crate) fn is_split_without_fence(drawn: &DrawnIncident) -> bool {
+    drawn.first == SimIncident::Split && !drawn.fences_automatically
 }
 
-#[test]
-fn an_offered_choice_that_is_refused_is_found() {
-    let fits = |drawn: &DrawnIncident| drawn.first == SimIncident::Split && !drawn.fences_automatically;
-    finds(BugKind::FenceWithoutDevice, EFFECTIVE_CHOICE, fits);
-}
-
-#[test]
-fn waiting_that_is_said_to_lose_as_little_as_fencing_is_found() {
-    finds(BugKind::WaitingLosesLikeFencing, BOUNDED_LOSS, is_cut_with_late_fence);
-}
-
-#[test]
-fn a_restart_time_by_the_slower_evidence_is_found() {
-    finds(BugKind::RestartBySlowerEvidence, RIGHT_TIME, is_cut_with_late_fence);
-}
-
-#[test]
-fn a_restart_on_another_node_than_foretold_is_found() {
-    finds(BugKind::RestartOnWrongNode, RIGHT_TARGET, is_cut_with_late_fence);
-}
-
-#[test]
-fn a_forecast_that_names_the_fence_where_silence_is_faster_is_found() {
-    let fits =
-        |drawn: &DrawnIncident| drawn.first == SimIncident::Kill && drawn.fencing_delay >= Millis(11_000);
-    finds(BugKind::ForecastNamesFence, RIGHT_TRIGGER, fits);
+/// Plants the bug in the world itself, and not in what its viewers are told.
+pub(crate) fn find_before_incident(invariant: Invariant, bug: BugKind) {
+    let drawn = DrawnIncident::draw(0);
+    let mut fork = drawn.build_world();
+    fork.world.ctx.planted_bugs = PlantedBugs::with_bug(bug);
+    let report = judge_world(0, drawn, fork, &PlantedBugs::default());
+    assert_eq!(Vec::from_iter(report.violations.iter().map(|found| found.invariant)), [invariant]);
 }
 
 #[test]

@@ -87,6 +87,7 @@ pub(crate) fn corrupt_state(ctx: &SimContext, host: usize, state: &mut State) {
     crate::relations::forget_relations(ctx, state);
     crate::sites::bugs::forget_who_left(ctx, state);
     crate::sites::bugs::forget_step_histories(ctx, state);
+    crate::sites::release_bugs::corrupt_releases(ctx, state);
     if ctx.is_rule_off(SafetyRule::PatienceDoubtedAfterRecovery) && state.cluster.recovery.is_some() {
         for slot in std::mem::take(&mut state.patience).keys() {
             state
@@ -239,6 +240,10 @@ pub(crate) fn distort_plan(ctx: &SimContext, state: &State, plan: &mut Plan) {
     }
     crate::proxied::distort_plan(ctx, state, plan);
     crate::sick_hosts::drop_moves(ctx, plan);
+    crate::sites::release_bugs::stop_running_steps(ctx, state, plan);
+    if ctx.has_bug(BugKind::NothingIsGranted) {
+        plan.commands.retain(|command| !matches!(command, Command::Grant { .. }));
+    }
     if ctx.has_bug(BugKind::IdlePreemption) {
         let claims = state.slots.iter().filter_map(|(slot, record)| Some((slot, record.claims.first()?)));
         let running = claims.into_iter().find(|(_, claim)| claim.stop.is_none());
@@ -364,6 +369,7 @@ pub(crate) fn reconcile_input(
     report: &mut NodeReport,
 ) -> State {
     let mut state = node.state.clone();
+    crate::sites::release_bugs::keep_first_versions(ctx, &mut state);
     if ctx.is_rule_off(SafetyRule::CurrentToken) {
         report.slots.values_mut().for_each(|slot| slot.highest_token = Token::default());
     }

@@ -4,7 +4,7 @@
 //! own logs, so the databases of projects are kept once, for the whole server. The database of a clone is kept in the same
 //! table, but only the clone's own server answers for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::data_backup::BackupId;
 use quorate_model::ids::{GroupName, InstanceId, ServiceName, Token};
@@ -65,6 +65,8 @@ pub(crate) struct SimDatabaseServer {
     pub(crate) projects: ServerContents,
     /// The login that each container was given at its start.
     pub(crate) given_logins: BTreeMap<InstanceId, (DatabaseLogin, DatabasePassword)>,
+    /// For each project whose database was lost with the server's data: the containers that had a login by then.
+    bereft: BTreeMap<GroupName, BTreeSet<InstanceId>>,
     primary: Option<ServingMember>,
     /// The server of each clone that has ever had one.
     clone_servers: BTreeMap<GroupName, ServingMember>,
@@ -148,12 +150,20 @@ impl SimDatabaseServer {
     }
 
     /// New data of this member have none of the databases that its server had.
-    pub(super) fn initialize(&mut self, member: &ServiceSpec) {
-        let Self { projects, clone_servers, .. } = self;
-        match member.group.as_ref().filter(|_| member.is_of_clone()) {
-            Some(clone) => _ = projects.remove(clone),
-            None => projects.retain(|project, _| clone_servers.contains_key(project)),
+    pub(crate) fn initialize(&mut self, member: &ServiceSpec) {
+        let clone = member.group.as_ref().filter(|_| member.is_of_clone());
+        let is_lost = |project: &&GroupName| {
+            clone.map_or_else(|| !self.clone_servers.contains_key(*project), |clone| clone == *project)
+        };
+        for project in Vec::from_iter(self.projects.keys().filter(is_lost).cloned()) {
+            self.projects.remove(&project);
+            self.bereft.insert(project, self.given_logins.keys().cloned().collect());
         }
+    }
+
+    /// True if the server has lost its data, with the project's database, since this container first started.
+    pub(crate) fn has_lost_database_of(&self, project: &GroupName, container: &InstanceId) -> bool {
+        self.bereft.get(project).is_some_and(|containers| containers.contains(container))
     }
 
     pub(super) fn note_primary(&mut self, host: usize, process: &SimProcess, term: u64, now_us: u64) {

@@ -123,21 +123,26 @@ pub(crate) fn tick_members(hosts: &[SimHost], host: &SimHost, ctx: &mut SimConte
     }
 }
 
+fn initialize_data(process: &SimProcess, member: &mut SimMember, ctx: &mut SimContext) {
+    member.is_complete = true;
+    ctx.database_server.initialize(&process.spec);
+    if !process.spec.is_of_clone() {
+        ctx.true_events.push(TrueEvent::MemberInitialized { serial: process.serial });
+    }
+}
+
 fn call_hook(host: &SimHost, process: &SimProcess, member: &mut SimMember, ctx: &mut SimContext) {
     let Some(report) = member.report.clone() else { return };
     let serial = process.serial;
+    if ctx.has_bug(BugKind::EmptyMemberInitializes) && !member.is_complete && member.log.is_empty() {
+        initialize_data(process, member, ctx);
+    }
     match (report.duty, report.progress) {
         // `status` is called less often than the other hooks.
         (MemberDuty::Lead | MemberDuty::Follow, DutyProgress::Done) if ctx.random.has_chance(20) => {}
         (_, DutyProgress::Done) => return,
         (MemberDuty::Position, _) if !ctx.has_bug(BugKind::AnswerWhileAttached) => member.source = None,
-        (MemberDuty::Init, _) => {
-            member.is_complete = true;
-            ctx.database_server.initialize(&process.spec);
-            if !process.spec.is_of_clone() {
-                ctx.true_events.push(TrueEvent::MemberInitialized { serial });
-            }
-        }
+        (MemberDuty::Init, _) => initialize_data(process, member, ctx),
         (MemberDuty::Promote, _) if process.spec.is_of_clone() => {
             (member.serves_clone, member.is_complete) = (true, true);
             member.log.push((member.read_number("QUORATE_TERM"), serial));

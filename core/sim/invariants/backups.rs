@@ -18,7 +18,8 @@ pub(super) fn check_start(
     let SimProcess { slot, token, found_writes, .. } = process;
     let Some(history) = history.slots.get(slot) else { return Ok(()) };
     // The disk was wiped during the start, and a service that may lose all its data is not tied to its folder.
-    let is_wiped = host.disk.folders.in_place.get(slot).is_none_or(|folder| folder.mark == DataMark::NONE);
+    let is_wiped = host.disk.folders.in_place.get(slot).is_none_or(|folder| folder.mark == DataMark::NONE)
+        && history.granted_disks.get(token) != Some(&host.disk.number);
     if process.spec.run.data_generation.is_none() && is_wiped {
         return Ok(());
     }

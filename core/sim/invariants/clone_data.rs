@@ -7,7 +7,7 @@ use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{GroupName, Revision, SlotId};
 use quorate_model::project_clone::CloneData;
 use quorate_model::spec::Workload;
-use quorate_state::command::{DataChange, Proposal};
+use quorate_state::command::{Command, DataChange};
 use quorate_state::{CloneStage, ProjectClone, State};
 
 use super::database_lookups::{find_claim, name_stack_slot};
@@ -44,8 +44,8 @@ fn list_moments<'a>(
 }
 
 impl CloneDataChecker {
-    pub(super) fn observe_commit(&mut self, state: &State, proposals: &[Proposal]) {
-        for (slot, change) in proposals.iter().filter_map(|proposal| proposal.command.find_data_change()) {
+    pub(super) fn observe_commit(&mut self, state: &State, accepted: &[&Command]) {
+        for (slot, change) in accepted.iter().filter_map(|command| command.find_data_change()) {
             if let Some((name, clone)) = state.find_clone_of(&slot.service)
                 && matches!(change, DataChange::StartEmpty | DataChange::UseCopy { .. })
             {
@@ -62,7 +62,8 @@ impl CloneDataChecker {
         writes
     }
 
-    /// A recovery may have put another clone in the place of the one that the hosts have, so nothing is judged after one.
+    /// A recovery may have put another clone in the place of the one that the hosts have, so a clone that
+    /// is older than the last recovery is not judged.
     pub(super) fn check_start(
         &mut self,
         state: &State,
@@ -79,7 +80,7 @@ impl CloneDataChecker {
             && clone.stage == CloneStage::Open
             && clone.order.data != CloneData::Nothing
             && find_claim(state, process).is_some_and(|claim| claim.stop.is_none())
-            && state.cluster.recovery.is_none()
+            && state.cluster.recovery.as_ref().is_none_or(|recovery| clone.since > recovery.begun)
             && !self.rechosen.contains(&(name.clone(), clone.since));
         let has_data = spec.stack_owner().is_some() || spec.uses_database.is_some();
         let Some(slot) = name_stack_slot(name).filter(|_| is_judged && has_data) else { return Ok(()) };

@@ -7,6 +7,7 @@ use quorate_model::ids::{GroupName, ServiceName};
 use quorate_model::project_clone::find_config_owner;
 use quorate_state::State;
 
+use super::recoveries::is_recovery;
 use crate::ground_truth::CheckResult;
 use crate::host::SimHost;
 
@@ -34,7 +35,7 @@ impl CloneEndChecker {
             );
         }
         let ended = before.project_clones.keys().filter(|name| !after.project_clones.contains_key(*name));
-        for name in ended.filter(|_| after.cluster.recovery.is_none()) {
+        for name in ended.filter(|_| !is_recovery(before, after)) {
             let mut own = before
                 .configs
                 .iter()

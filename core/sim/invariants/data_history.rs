@@ -41,6 +41,8 @@ pub(super) struct SlotDataHistory {
     pub(super) bounded_losses: BTreeMap<Token, (Token, Millis)>,
     /// The generations that were granted while an operator's choice of a backup was open.
     pub(super) restores: BTreeSet<Token>,
+    /// The number of the disk that the node had at each grant.
+    pub(super) granted_disks: BTreeMap<Token, u64>,
     /// The entries in which an operator asked for a backup.
     restore_requests: BTreeSet<Token>,
     /// For each generation that was to begin: did `state.max_loss` or an operator let it begin on other data?
@@ -87,6 +89,11 @@ impl DataHistory {
                 for record in events {
                     match &record.event {
                         Event::Granted { slot, node, token, .. } => {
+                            let disk = hosts
+                                .iter()
+                                .find(|host| host.name == *node)
+                                .map(|host| (*token, host.disk.number));
+                            self.slots.entry(slot.clone()).or_default().granted_disks.extend(disk);
                             let is_cell = state.nodes.get(node).is_some_and(|it| it.facts.is_cell());
                             if is_cell || !state.records_data() {
                                 let history = self.slots.entry(slot.clone()).or_default();

@@ -12,6 +12,7 @@ use quorate_model::ids::{GroupName, ServiceName, SlotId};
 use quorate_state::command::{Command, DataChange, DataRollbackOrder, DatabaseAction};
 use quorate_state::{DataRollbackStage, OperationKind, ReleaseMembers, State};
 
+use super::recoveries::is_recovery;
 use crate::CoverageEvent;
 use crate::ground_truth::CheckResult;
 use crate::host::SimHost;
@@ -114,8 +115,10 @@ impl DataRollbackChecker {
         accepted: &[&Command],
         ctx: &mut SimContext,
     ) -> CheckResult {
-        // A project that is deleted and deployed again numbers its releases anew.
-        if before.releases.keys().any(|(project, _)| after.releases_of(project).next().is_none()) {
+        // A project that is deleted and deployed again numbers its releases anew, and a recovery may reuse numbers.
+        if is_recovery(before, after)
+            || before.releases.keys().any(|(project, _)| after.releases_of(project).next().is_none())
+        {
             self.step_releases.clear();
         }
         for command in accepted {
@@ -135,7 +138,7 @@ impl DataRollbackChecker {
                         .get(&rollback.slot)
                         .is_some_and(|it| it.takeover.as_ref().is_some_and(|it| it.node == pending.node))
             });
-            after.cluster.recovery.is_none() && !(rollback.is_done && is_failover)
+            !(is_recovery(before, after) || (rollback.is_done && is_failover))
         });
         for (project, record) in after.data_rollbacks.iter() {
             let Some(rollback) = self.judged.get_mut(project) else { continue };

@@ -30,8 +30,10 @@ pub(super) fn check_start(
         return Ok(());
     }
     if ctx.database_server.find_live(project).is_none() {
-        // A crashed container restarts in place without asking the leader. It is no worse off than one that kept running.
-        if process.restart > 0 {
+        // A crashed container restarts in place without asking the leader. If its server has lost all data meanwhile, it
+        // is no worse off than one that kept running.
+        let id = InstanceId { slot: slot.clone(), token: *token };
+        if process.restart > 0 && ctx.database_server.has_lost_database_of(project, &id) {
             return Ok(());
         }
         return Err(format!("{slot}@{token} starts, and the server has no database of {project}"));

@@ -3,7 +3,7 @@
 //! Each container writes a row beside the files of its stack. Files that were written after a row need a database with that
 //! row, and the files of a backup need the dump of that backup. No database is exchanged under a running container.
 //!
-//! A recovery may have lost the record of an exchange, so nothing is judged after one.
+//! A recovery may have lost the record of an exchange, so only what is granted after the last one is judged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +14,7 @@ use quorate_state::command::{Command, DataChange, DatabaseChange};
 use quorate_state::{DatabaseTenure, State};
 
 use super::database_lookups::name_stack_slot;
+use super::recoveries::{is_before_recovery, is_recovery};
 use crate::CoverageEvent;
 use crate::ground_truth::CheckResult;
 use crate::host::SimHost;
@@ -57,6 +58,10 @@ impl ChoiceChecker {
         accepted: &[&Command],
         ctx: &SimContext,
     ) {
+        if is_recovery(before, after) {
+            self.forget_all();
+            return;
+        }
         for (project, record) in after.project_databases.iter() {
             let Some(slot) = name_stack_slot(project) else { continue };
             let own = self.projects.entry(project.clone()).or_default();
@@ -103,7 +108,8 @@ impl ChoiceChecker {
     ) -> CheckResult {
         let slot = name_stack_slot(project);
         let stack = host.processes.iter().find(|other| Some(&other.slot) == slot.as_ref());
-        let live = ctx.database_server.find_live(project).filter(|_| state.cluster.recovery.is_none());
+        let live = ctx.database_server.find_live(project);
+        let stack = stack.filter(|stack| !is_before_recovery(state, stack.token));
         let Some((stack, live)) = stack.zip(live) else { return Ok(()) };
         let own = self.projects.entry(project.clone()).or_default();
         own.rows.push((process.serial, Writes::of_process(stack, ctx.now_us)));
@@ -145,7 +151,7 @@ impl ChoiceChecker {
         } else {
             CoverageEvent::DatabasesExchanged
         });
-        match users.first().filter(|_| state.cluster.recovery.is_none()) {
+        match users.iter().find(|user| !is_before_recovery(state, user.token)) {
             Some(user) => {
                 Err(format!("the database of {project} is exchanged while {}@{} runs", user.slot, user.token))
             }

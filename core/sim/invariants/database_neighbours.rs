@@ -40,11 +40,11 @@ impl NeighbourChecker {
         }
         let find_live = |server: &ServerContents| server.get(project)?.live;
         let is_named = name_stack_slot(project).is_some_and(|slot| self.0.contains(&slot.service));
-        // A recovery may have forgotten the project's data, which then begin on a backup too.
-        // A clone gets its database by such an exchange, before it has any files.
-        let is_first_of_clone = state.project_clones.contains_key(project)
+        // A clone gets its database by such an exchange, before it has any files. So does a project whose data a
+        // recovery has forgotten, and which begins on a backup again.
+        let is_first_start = (state.project_clones.contains_key(project) || state.cluster.recovery.is_some())
             && name_stack_slot(project).is_some_and(|slot| state.data_home(&slot).is_none());
-        let may_change = is_named || is_first_of_clone || state.cluster.recovery.is_some();
+        let may_change = is_named || is_first_start;
         if find_live(before).is_some() && find_live(before) != find_live(after) && !may_change {
             return Err(format!("the database of {project} is replaced, although nobody has asked for that"));
         }

@@ -54,9 +54,10 @@ mod parts;
 mod ports;
 mod preemption;
 mod primaries;
-pub(crate) mod project_clones;
-pub(crate) mod project_databases;
+mod project_clones;
+mod project_databases;
 mod recent_past;
+mod recoveries;
 mod relations;
 pub(crate) mod release_outcomes;
 pub(crate) mod release_pairs;
@@ -83,7 +84,6 @@ mod volume_writers;
 
 use quorate_model::ids::{Revision, Token};
 
-use crate::CoverageEvent;
 use crate::ground_truth::{CheckResult, TrueEvent};
 use crate::host::SimHost;
 use crate::host::context::SimContext;
@@ -91,8 +91,8 @@ use crate::host::messages::SimMessage;
 use crate::host::process::SimProcess;
 use crate::operator::OperatorRequest;
 use crate::scenario::node_name;
+use crate::{CoverageEvent, Invariant};
 
-const SAME_AS_FULL_PASS: &str = "working_by_changes_equals_a_full_pass";
 /// Comparing every plan would take a quarter of a site's time.
 const SITE_PLANS_PER_FULL_PASS: u64 = 8;
 
@@ -123,14 +123,14 @@ pub(super) struct InvariantCheckers {
     /// The last revision that the last recovery is certain to keep, and the revision of the recovery itself.
     last_fork: (Revision, Revision),
     /// If set by a test, the only invariant that is checked.
-    only_invariant: Option<&'static str>,
+    only_invariant: Option<Invariant>,
 }
 
-/// The invariant's name and what was observed.
-type InvariantBreach = (&'static str, String);
+/// The invariant and what was observed.
+type InvariantBreach = (Invariant, String);
 
 impl InvariantCheckers {
-    pub(super) fn new(hosts: &[SimHost], only: Option<&'static str>) -> Self {
+    pub(super) fn new(hosts: &[SimHost], only: Option<Invariant>) -> Self {
         Self {
             lease: lease::LeaseTracker::new(hosts.len()),
             views: views::ViewJudge::new(hosts.len()),
@@ -139,7 +139,7 @@ impl InvariantCheckers {
         }
     }
 
-    fn name_breach(&self, name: &'static str, result: CheckResult) -> Result<(), InvariantBreach> {
+    fn name_breach(&self, name: Invariant, result: CheckResult) -> Result<(), InvariantBreach> {
         match result {
             Err(detail) if self.only_invariant.is_none_or(|only| only == name) => Err((name, detail)),
             Err(_) | Ok(()) => Ok(()),
@@ -153,7 +153,7 @@ impl InvariantCheckers {
         ctx: &mut SimContext,
     ) -> Result<(), InvariantBreach> {
         let agreed = self.agreement.check_event(event);
-        self.name_breach("equal_revision_means_equal_state_hash", agreed)?;
+        self.name_breach(Invariant::EqualRevisionMeansEqualStateHash, agreed)?;
         match event {
             // Each commit is checked once, when the first replica applies it.
             TrueEvent::Applied { revision, history, .. }
@@ -164,19 +164,19 @@ impl InvariantCheckers {
             TrueEvent::Spawned { host, process } => self.check_start(*host, process, hosts, ctx)?,
             TrueEvent::Ended { host, process, end } => {
                 let judged = self.critical.check_end(&hosts[*host], process, *end);
-                self.name_breach("critical_keeps_running_on_a_node_that_is_cut_off", judged)?;
+                self.name_breach(Invariant::CriticalKeepsRunningOnANodeThatIsCutOff, judged)?;
             }
             TrueEvent::FolderErased { host, slot, folder } => {
                 let kept = kept_data::check_erasure(&self.data, &hosts[*host], slot, *folder, hosts);
-                self.name_breach("no_newest_data_are_erased", kept)?;
+                self.name_breach(Invariant::NoNewestDataAreErased, kept)?;
                 let told = copy_trust::check_erasure(&ctx.copy_truth, slot, folder.writes, hosts);
-                self.name_breach("no_newest_data_are_erased", told)?;
+                self.name_breach(Invariant::NoNewestDataAreErased, told)?;
             }
             TrueEvent::StandbyStored { host, slot, halves, replaced } => {
                 let whole = standby_copies::check_whole(&hosts[*host], slot, halves);
-                self.name_breach("a_standby_copy_is_of_one_moment", whole)?;
+                self.name_breach(Invariant::AStandbyCopyIsOfOneMoment, whole)?;
                 let newer = standby_copies::check_not_older(&hosts[*host], slot, halves, *replaced);
-                self.name_breach("a_standby_copy_never_gets_older", newer)?;
+                self.name_breach(Invariant::AStandbyCopyNeverGetsOlder, newer)?;
             }
             TrueEvent::Forked { kept, at, .. } => {
                 self.last_fork = (*kept, *at);
@@ -190,35 +190,36 @@ impl InvariantCheckers {
             }
             TrueEvent::PartSent { whole, part, report } => {
                 self.name_breach(
-                    "an_agent_decides_as_on_the_whole_state",
+                    Invariant::AnAgentDecidesAsOnTheWholeState,
                     parts::check_part(whole, part, report),
                 )?;
             }
             TrueEvent::Planned(planned) => {
                 let (state, observed, plan) = planned.as_ref();
                 let explanations = explained::check_explanations(state, observed, plan);
-                self.name_breach("everything_that_does_not_run_says_why", explanations)?;
+                self.name_breach(Invariant::EverythingThatDoesNotRunSaysWhy, explanations)?;
                 self.name_breach(
-                    "one_fence_for_each_target_at_a_time",
+                    Invariant::OneFenceForEachTargetAtATime,
                     one_fence::check_single_fence(state),
                 )?;
                 let alone =
                     self.fence_attempts.check_plan((state, observed.raft.term), plan, hosts, ctx.now_us);
-                self.name_breach("one_fence_for_each_target_at_a_time", alone)?;
+                self.name_breach(Invariant::OneFenceForEachTargetAtATime, alone)?;
                 let downward = preemption::check_preemptions(state, observed, plan, ctx);
-                self.name_breach("preemption_is_only_downward", downward)?;
+                self.name_breach(Invariant::PreemptionIsOnlyDownward, downward)?;
                 // Instances in a cell run on none of this world's hosts, so the checker would count them as missing.
                 if !ctx.has_cell {
                     let kept = self.minimum.check_plan(state, observed, plan, hosts, ctx.now_us);
-                    self.name_breach("an_operation_never_breaks_a_minimum", kept)?;
+                    self.name_breach(Invariant::AnOperationNeverBreaksAMinimum, kept)?;
                     let spared = start_first::check_plan(&self.minimum, planned, hosts, ctx.now_us);
-                    self.name_breach("start_first_keeps_the_healthy_count", spared)?;
+                    self.name_breach(Invariant::StartFirstKeepsTheHealthyCount, spared)?;
                 }
                 // Planted bugs change plans, and each bug must be found by its own checker, not by this one.
-                let is_compared = !ctx.has_planted_bugs() || self.only_invariant == Some(SAME_AS_FULL_PASS);
+                let is_compared = !ctx.has_planted_bugs()
+                    || self.only_invariant == Some(Invariant::WorkingByChangesEqualsAFullPass);
                 if is_compared && (!ctx.is_site || ctx.step_count.is_multiple_of(SITE_PLANS_PER_FULL_PASS)) {
                     let same = self.full_pass.check_plan(state, observed, plan);
-                    self.name_breach(SAME_AS_FULL_PASS, same)?;
+                    self.name_breach(Invariant::WorkingByChangesEqualsAFullPass, same)?;
                 }
             }
             _ => {}
@@ -228,22 +229,22 @@ impl InvariantCheckers {
         self.check_releases(event, hosts, ctx)?;
         self.check_project_clones(event, hosts, ctx)?;
         self.check_project_databases(event, hosts, ctx)?;
-        self.name_breach("a_shutdown_loses_no_write", shutdowns::check_grants(event, hosts))?;
+        self.name_breach(Invariant::AShutdownLosesNoWrite, shutdowns::check_grants(event, hosts))?;
         let kept = self.acknowledged.check_event(event);
-        self.name_breach("acknowledged_commands_are_never_lost", kept)?;
+        self.name_breach(Invariant::AcknowledgedCommandsAreNeverLost, kept)?;
         let possible = self.no_livelock.check_event(event);
-        self.name_breach("the_plan_asks_for_what_is_possible", possible)?;
+        self.name_breach(Invariant::ThePlanAsksForWhatIsPossible, possible)?;
         let bounded = self.moves.check_event(event, ctx.now_us);
-        self.name_breach("what_is_broken_everywhere_comes_to_rest", bounded)?;
+        self.name_breach(Invariant::WhatIsBrokenEverywhereComesToRest, bounded)?;
         let stayed = held_data::check_commit(self.data.state.as_ref(), event);
-        self.name_breach("held_data_stay_where_they_are", stayed)?;
+        self.name_breach(Invariant::HeldDataStayWhereTheyAre, stayed)?;
         self.stack_files.observe_event(event);
         self.lease.observe_event(event, hosts, ctx.now_us);
         self.migration.observe_event(event);
         copy_trust::observe_event(&mut ctx.copy_truth, event);
         if let TrueEvent::Committed { state, .. } = event {
             let real = copy_trust::check_no_false_revert(&ctx.copy_truth, state);
-            self.name_breach("only_a_revert_is_taken_for_one", real)?;
+            self.name_breach(Invariant::OnlyARevertIsTakenForOne, real)?;
         }
         self.data.observe_event(event, hosts, ctx.now_us);
         self.minimum.observe_event(event, hosts, ctx.now_us);
@@ -276,7 +277,7 @@ impl InvariantCheckers {
                     self.evidence.is_excused_beside((there, other), process, &excused)
                         || self.evidence.is_excused_beside((*host, process), other, &excused)
                 });
-                self.name_breach("no_exclusive_pair_runs_on_two_hosts", together)
+                self.name_breach(Invariant::NoExclusivePairRunsOnTwoHosts, together)
             }
             _ => Ok(()),
         }
@@ -308,24 +309,24 @@ impl InvariantCheckers {
             self.jobs.observe_edits(at, state, ctx.now_us);
         }
         let accounted = self.jobs.check_ticks(entry);
-        self.name_breach("every_tick_runs_or_says_why_not", accounted)?;
+        self.name_breach(Invariant::EveryTickRunsOrSaysWhyNot, accounted)?;
         let excused = excused_hosts::excused_hosts(hosts, &self.lease, ctx.now_us);
         if is_replay {
             self.evidence.observe_replay(*revision, events);
         } else {
             let ended = self.evidence.check_commit(*revision, events, hosts, &excused);
-            self.name_breach("no_claim_ends_while_its_instance_runs", ended)?;
+            self.name_breach(Invariant::NoClaimEndsWhileItsInstanceRuns, ended)?;
             let outlasted = volume_writers::check_commit(events, state.as_deref(), hosts, &excused);
-            self.name_breach("a_keeper_outlasts_its_writers", outlasted)?;
+            self.name_breach(Invariant::AKeeperOutlastsItsWriters, outlasted)?;
         }
         if let Some(state) = state {
             self.critical.observe_inventories(at, events, state);
             self.evidence.observe_inventories(events, state);
             let owned = migration::check_migration_end(events, state, hosts, &self.evidence, &excused);
-            self.name_breach("a_migration_ends_with_one_owner", owned)?;
+            self.name_breach(Invariant::AMigrationEndsWithOneOwner, owned)?;
         }
         let lost = self.acknowledged.observe_commit(event);
-        self.name_breach("acknowledged_commands_are_never_lost", lost)
+        self.name_breach(Invariant::AcknowledgedCommandsAreNeverLost, lost)
     }
 
     fn check_start(
@@ -349,56 +350,59 @@ impl InvariantCheckers {
                 );
             }
         }
-        self.name_breach("no_exclusive_slot_runs_twice", alone.map(|_| ()))?;
+        self.name_breach(Invariant::NoExclusiveSlotRunsTwice, alone.map(|_| ()))?;
         if !excused.contains(&host) {
             let single = self.stack_files.check_start(&hosts[host], process);
-            self.name_breach("no_member_runs_under_two_names", single)?;
+            self.name_breach(Invariant::NoMemberRunsUnderTwoNames, single)?;
             let alone = self.stack_files.check_writers(&hosts[host], process);
-            self.name_breach("no_data_have_two_writers_unasked", alone)?;
+            self.name_breach(Invariant::NoDataHaveTwoWritersUnasked, alone)?;
         }
         if jobs::is_attempt(process) {
             ctx.count_event(CoverageEvent::JobAttempts);
             let once = self.jobs.check_once(process);
-            self.name_breach("a_tick_runs_once", once)?;
+            self.name_breach(Invariant::ATickRunsOnce, once)?;
             self.name_breach(
-                "nothing_is_fired_for_the_time_before_an_edit",
+                Invariant::NothingIsFiredForTheTimeBeforeAnEdit,
                 self.jobs.check_after_edit(process),
             )?;
             self.name_breach(
-                "runs_overlap_no_more_than_allowed",
+                Invariant::RunsOverlapNoMoreThanAllowed,
                 jobs::check_overlap(host, process, hosts, &self.evidence, &excused),
             )?;
         }
         let repeated = self.finished_work.check_start(process);
-        self.name_breach("what_has_finished_never_runs_again", repeated)?;
+        self.name_breach(Invariant::WhatHasFinishedNeverRunsAgain, repeated)?;
         let leased = self.lease.check_start(host, process, hosts, ctx);
-        self.name_breach("nothing_starts_without_a_live_lease", leased)?;
+        self.name_breach(Invariant::NothingStartsWithoutALiveLease, leased)?;
         let current = self.evidence.check_start(host, process, &excused);
-        self.name_breach("nothing_starts_under_a_token_that_is_not_current", current)?;
+        self.name_breach(Invariant::NothingStartsUnderATokenThatIsNotCurrent, current)?;
         let fits = capacity::check_capacity(host, hosts, &self.evidence, &excused);
-        self.name_breach("capacity_is_never_exceeded", fits)?;
-        self.name_breach("each_automatic_port_has_one_process", ports::check_ports(&hosts[host], process))?;
+        self.name_breach(Invariant::CapacityIsNeverExceeded, fits)?;
+        self.name_breach(
+            Invariant::EachAutomaticPortHasOneProcess,
+            ports::check_ports(&hosts[host], process),
+        )?;
         let current = copy_trust::check_not_reverted(&mut ctx.copy_truth, &self.data, process);
-        self.name_breach("nothing_starts_on_reverted_data_unasked", current)?;
+        self.name_breach(Invariant::NothingStartsOnRevertedDataUnasked, current)?;
         let sound = copy_trust::check_not_suspect(&mut ctx.copy_truth, process);
-        self.name_breach("no_failover_uses_a_suspect_copy", sound)?;
+        self.name_breach(Invariant::NoFailoverUsesASuspectCopy, sound)?;
         let whole = self.migration.check_start(host, process, hosts, ctx.now_us);
-        self.name_breach("a_migration_loses_no_state", whole)?;
+        self.name_breach(Invariant::AMigrationLosesNoState, whole)?;
         let bounded = standby_copies::check_loss(&self.data, &hosts[host], process);
-        self.name_breach("a_failover_stays_within_max_loss", bounded)?;
+        self.name_breach(Invariant::AFailoverStaysWithinMaxLoss, bounded)?;
         let restored = backups::check_start(&self.data, &ctx.repository, &hosts[host], process);
-        self.name_breach("nothing_starts_without_its_backup", restored)?;
+        self.name_breach(Invariant::NothingStartsWithoutItsBackup, restored)?;
         let newest = newest_data::check_start(&self.data, host, process, hosts, ctx);
-        self.name_breach("nothing_starts_without_its_newest_data", newest)
+        self.name_breach(Invariant::NothingStartsWithoutItsNewestData, newest)
     }
 
     /// Checks one host; called at short intervals.
     pub(super) fn check_host(&mut self, host: &SimHost, ctx: &SimContext) -> Result<(), InvariantBreach> {
         self.jobs.observe_clock(host);
         self.views.past.observe_host(host, ctx.now_us);
-        self.name_breach("a_shutdown_leaves_nothing_running", shutdowns::check_empty(host))?;
+        self.name_breach(Invariant::AShutdownLeavesNothingRunning, shutdowns::check_empty(host))?;
         let dead = deadline::check_deadlines(host, self.lease.valid_until(host, ctx.now_us), ctx);
-        self.name_breach("what_lost_its_lease_is_dead_by_its_deadline", dead)
+        self.name_breach(Invariant::WhatLostItsLeaseIsDeadByItsDeadline, dead)
     }
 
     /// Checks one host against the others; called at short intervals.
@@ -409,11 +413,11 @@ impl InvariantCheckers {
         ctx: &mut SimContext,
     ) -> Result<(), InvariantBreach> {
         let needed = self.needless_stops.check_host(host, hosts, ctx);
-        self.name_breach("only_what_could_run_twice_stops_without_a_lease", needed)?;
+        self.name_breach(Invariant::OnlyWhatCouldRunTwiceStopsWithoutALease, needed)?;
         let alone = one_address::check_addresses(&hosts[host], hosts, ctx.now_us);
-        self.name_breach("no_address_is_on_two_hosts", alone)?;
+        self.name_breach(Invariant::NoAddressIsOnTwoHosts, alone)?;
         let left = sick_hosts::check_left(&hosts[host], hosts, ctx);
-        self.name_breach("what_its_host_has_broken_is_soon_healthy_elsewhere", left)
+        self.name_breach(Invariant::WhatItsHostHasBrokenIsSoonHealthyElsewhere, left)
     }
 
     pub(super) fn excused_hosts(&self, hosts: &[SimHost], now_us: u64) -> Vec<usize> {
@@ -434,13 +438,12 @@ impl InvariantCheckers {
     ) -> Result<(), InvariantBreach> {
         self.check_final_places(hosts)?;
         self.check_final_databases(hosts)?;
-        // The edits of single services are not followed through a recovery.
-        if let Some(state) = self.data.state.as_ref().filter(|state| state.cluster.recovery.is_none()) {
+        if let Some(state) = &self.data.state {
             let whole = release_outcomes::check_settled(state, hosts, &self.releases.edited);
-            self.name_breach("a_project_settles_on_one_release", whole)?;
+            self.name_breach(Invariant::AProjectSettlesOnOneRelease, whole)?;
         }
         self.name_breach(
-            "acknowledged_commands_are_never_lost",
+            Invariant::AcknowledgedCommandsAreNeverLost,
             self.acknowledged.check_final_logs(hosts, requests),
         )
     }

@@ -11,11 +11,12 @@ use quorate_state::event::Event;
 use quorate_state::primaries::PrimaryRecord;
 
 use super::{InvariantBreach, InvariantCheckers};
-use crate::CoverageEvent;
 use crate::ground_truth::{CheckResult, TrueEvent};
 use crate::host::SimHost;
 use crate::host::context::SimContext;
 use crate::host::members::{DatabaseWrite, SimMember};
+use crate::host::process::SimProcess;
+use crate::{CoverageEvent, Invariant};
 
 #[derive(Clone, Default)]
 pub(super) struct WriteHistory {
@@ -128,14 +129,14 @@ impl InvariantCheckers {
             }
             TrueEvent::MemberInitialized { serial } if self.writes.acknowledged.is_some() => {
                 return self.name_breach(
-                    "init_runs_once",
+                    Invariant::InitRunsOnce,
                     Err(format!("process {serial} creates new data after acknowledged writes")),
                 );
             }
             TrueEvent::MemberPromoted { host, serial } => {
                 ctx.count_event(CoverageEvent::Promotions);
                 self.name_breach(
-                    "one_process_takes_writes",
+                    Invariant::OneProcessTakesWrites,
                     self.check_only_primary(*host, *serial, hosts, ctx),
                 )?;
                 self.writes
@@ -147,10 +148,11 @@ impl InvariantCheckers {
             }
             _ => Ok(()),
         };
-        self.name_breach("every_primary_has_all_acknowledged_writes", kept)
+        self.name_breach(Invariant::EveryPrimaryHasAllAcknowledgedWrites, kept)
     }
 
-    /// A host that stood still is excused, as for any exclusive instance. Its primary must still acknowledge nothing.
+    /// A claim that has ended by silence on a host that stood still is excused, as for any exclusive instance. Its primary
+    /// must still acknowledge nothing.
     fn check_only_primary(
         &self,
         host: usize,
@@ -161,9 +163,14 @@ impl InvariantCheckers {
         let excused = self.excused_hosts(hosts, ctx.now_us);
         let leads =
             |other: u64| other != serial && ctx.members.get(&other).is_some_and(|it| it.leads.is_some());
-        let mut judged =
-            hosts.iter().filter(|other| !excused.contains(&other.index) && !excused.contains(&host));
-        match judged.find(|other| other.processes.iter().any(|process| leads(process.serial))) {
+        let Some(promoted) = hosts[host].find_process(serial) else { return Ok(()) };
+        let is_rival = |there: usize, process: &SimProcess| {
+            leads(process.serial)
+                && !self.evidence.is_excused_beside((there, process), promoted, &excused)
+                && !self.evidence.is_excused_beside((host, promoted), process, &excused)
+        };
+        match hosts.iter().find(|other| other.processes.iter().any(|process| is_rival(other.index, process)))
+        {
             Some(other) => {
                 Err(format!("{} promotes a member while {} has a primary", hosts[host].name, other.name))
             }

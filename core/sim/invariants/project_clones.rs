@@ -5,16 +5,12 @@ use quorate_state::{CloneStage, State};
 
 use super::clone_data::CloneDataChecker;
 use super::clone_ends::CloneEndChecker;
+use super::project_databases::list_accepted;
 use super::{InvariantBreach, InvariantCheckers, clone_neighbours, clone_seal};
-use crate::CoverageEvent;
 use crate::ground_truth::TrueEvent;
 use crate::host::context::SimContext;
 use crate::host::{SimHost, true_wall_clock};
-
-pub(crate) const IS_SEALED: &str = "a_clone_has_nothing_of_its_original";
-pub(crate) const HAS_DATA: &str = "no_clone_starts_without_its_data";
-pub(crate) const SPARES_PRODUCTION: &str = "no_clone_keeps_production_from_running";
-pub(crate) const ENDS: &str = "clones_and_proofs_end_and_leave_nothing";
+use crate::{CoverageEvent, Invariant};
 
 #[derive(Clone, Default)]
 pub(super) struct CloneHistory {
@@ -71,18 +67,34 @@ impl InvariantCheckers {
         let verdicts = match event {
             TrueEvent::Committed { state, entry, .. } => {
                 count_changes(known, state, ctx);
-                self.clones.data.observe_commit(state, entry.proposals());
+                if !state.project_clones.is_empty()
+                    && entry.proposals().iter().any(|it| it.command.find_data_change().is_some())
+                {
+                    self.clones.data.observe_commit(state, &list_accepted(known, state, entry.proposals()));
+                }
                 vec![
-                    (ENDS, self.clones.ends.check_commit(known, state)),
-                    (IS_SEALED, clone_seal::check_backups(state, &ctx.repository)),
+                    (
+                        Invariant::ClonesAndProofsEndAndLeaveNothing,
+                        self.clones.ends.check_commit(known, state),
+                    ),
+                    (
+                        Invariant::ACloneHasNothingOfItsOriginal,
+                        clone_seal::check_backups(state, &ctx.repository),
+                    ),
                 ]
             }
             TrueEvent::Spawned { host, process } if process.spec.is_of_clone() => vec![
-                (IS_SEALED, clone_seal::check_start(known, process)),
-                (HAS_DATA, self.clones.data.check_start(known, &hosts[*host], process, ctx)),
+                (Invariant::ACloneHasNothingOfItsOriginal, clone_seal::check_start(known, process)),
+                (
+                    Invariant::NoCloneStartsWithoutItsData,
+                    self.clones.data.check_start(known, &hosts[*host], process, ctx),
+                ),
             ],
             TrueEvent::Planned(planned) => {
-                vec![(SPARES_PRODUCTION, clone_neighbours::check_plan(&planned.0, &planned.2))]
+                vec![(
+                    Invariant::NoCloneKeepsProductionFromRunning,
+                    clone_neighbours::check_plan(&planned.0, &planned.2),
+                )]
             }
             _ => Vec::new(),
         };
@@ -92,14 +104,17 @@ impl InvariantCheckers {
     /// Operators delete no clone before all else runs, so work that waits for one never comes to rest.
     pub(crate) fn name_unsettled(&self, why: String) -> InvariantBreach {
         match self.data.state.as_ref().and_then(|state| state.project_clones.keys().next()) {
-            Some(clone) => (SPARES_PRODUCTION, format!("beside {clone}, {why}")),
-            None => ("after_the_heal_all_placeable_work_runs", why),
+            Some(clone) => (Invariant::NoCloneKeepsProductionFromRunning, format!("beside {clone}, {why}")),
+            None => (Invariant::AfterTheHealAllPlaceableWorkRuns, why),
         }
     }
 
     /// Checks, after the heal, that no clone is left.
     pub(crate) fn check_clones_ended(&self, hosts: &[SimHost]) -> Result<(), InvariantBreach> {
         let Some(state) = &self.data.state else { return Ok(()) };
-        self.name_breach(ENDS, self.clones.ends.check_ended(state, hosts))
+        self.name_breach(
+            Invariant::ClonesAndProofsEndAndLeaveNothing,
+            self.clones.ends.check_ended(state, hosts),
+        )
     }
 }

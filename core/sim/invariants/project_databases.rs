@@ -10,15 +10,10 @@ use super::database_lookups::find_claim;
 use super::database_neighbours::NeighbourChecker;
 use super::kept_databases::KeptDatabaseChecker;
 use super::{InvariantBreach, InvariantCheckers, database_access};
+use crate::Invariant;
 use crate::ground_truth::TrueEvent;
 use crate::host::SimHost;
 use crate::host::context::SimContext;
-
-pub(crate) const HAS_ACCESS: &str = "no_container_is_without_its_database_or_login";
-pub(crate) const ONE_CHOICE: &str = "files_and_database_belong_to_one_choice";
-pub(crate) const SPARES_OTHERS: &str = "a_way_back_changes_no_other_database";
-pub(crate) const KEEPS_WRITES: &str = "no_database_with_unaccepted_writes_is_erased";
-pub(crate) const ROLLS_BACK: &str = "a_rollback_with_data_undoes_the_migration";
 
 #[derive(Clone, Default)]
 pub(super) struct DatabaseHistory {
@@ -29,7 +24,11 @@ pub(super) struct DatabaseHistory {
 }
 
 /// The commands of operators that this entry has carried out.
-fn list_accepted<'a>(before: &State, after: &State, proposals: &'a [Proposal]) -> Vec<&'a Command> {
+pub(super) fn list_accepted<'a>(
+    before: &State,
+    after: &State,
+    proposals: &'a [Proposal],
+) -> Vec<&'a Command> {
     let is_asked = |proposal: &Proposal| matches!(proposal.actor, Actor::Operator { .. });
     // Around a recovery, one State does not follow from the other, so the answers cannot be computed again.
     if !proposals.iter().any(is_asked) || after.revision != Revision(before.revision.0 + 1) {
@@ -60,7 +59,10 @@ impl InvariantCheckers {
                 history.choice.observe_commit(known, state, &accepted, ctx);
                 history.neighbours.observe_commit(&accepted);
                 history.kept.observe_commit(known, state, &accepted);
-                vec![(ROLLS_BACK, history.rollbacks.check_commit(known, state, &accepted, ctx))]
+                vec![(
+                    Invariant::ARollbackWithDataUndoesTheMigration,
+                    history.rollbacks.check_commit(known, state, &accepted, ctx),
+                )]
             }
             TrueEvent::Spawned { host, process } => {
                 let history = &mut self.databases;
@@ -70,9 +72,18 @@ impl InvariantCheckers {
                 let Some((project, claim)) = project.zip(find_claim(known, process)) else { return Ok(()) };
                 history.kept.observe_write(project, ctx);
                 vec![
-                    (HAS_ACCESS, database_access::check_start(known, project, process, claim, ctx)),
-                    (ONE_CHOICE, history.choice.check_start(known, project, &hosts[*host], process, ctx)),
-                    (ROLLS_BACK, history.rollbacks.check_start(known, project, process, ctx)),
+                    (
+                        Invariant::NoContainerIsWithoutItsDatabaseOrLogin,
+                        database_access::check_start(known, project, process, claim, ctx),
+                    ),
+                    (
+                        Invariant::FilesAndDatabaseBelongToOneChoice,
+                        history.choice.check_start(known, project, &hosts[*host], process, ctx),
+                    ),
+                    (
+                        Invariant::ARollbackWithDataUndoesTheMigration,
+                        history.rollbacks.check_start(known, project, process, ctx),
+                    ),
                 ]
             }
             TrueEvent::DatabaseOrdered { request, before, after } => {
@@ -83,10 +94,22 @@ impl InvariantCheckers {
                 let history = &mut self.databases;
                 let change = (before, after);
                 vec![
-                    (HAS_ACCESS, database_access::check_order(known, request, change, &users, ctx)),
-                    (ONE_CHOICE, history.choice.check_order(known, &request.project, change, &users, ctx)),
-                    (SPARES_OTHERS, history.neighbours.check_order(known, &request.project, change)),
-                    (KEEPS_WRITES, history.kept.check_order(request, change, ctx)),
+                    (
+                        Invariant::NoContainerIsWithoutItsDatabaseOrLogin,
+                        database_access::check_order(known, request, change, &users, ctx),
+                    ),
+                    (
+                        Invariant::FilesAndDatabaseBelongToOneChoice,
+                        history.choice.check_order(known, &request.project, change, &users, ctx),
+                    ),
+                    (
+                        Invariant::AWayBackChangesNoOtherDatabase,
+                        history.neighbours.check_order(known, &request.project, change),
+                    ),
+                    (
+                        Invariant::NoDatabaseWithUnacceptedWritesIsErased,
+                        history.kept.check_order(request, change, ctx),
+                    ),
                 ]
             }
             TrueEvent::MemberInitialized { .. } => {
@@ -101,6 +124,9 @@ impl InvariantCheckers {
 
     pub(super) fn check_final_databases(&self, hosts: &[SimHost]) -> Result<(), InvariantBreach> {
         let Some(state) = &self.data.state else { return Ok(()) };
-        self.name_breach(ROLLS_BACK, self.databases.rollbacks.check_settled(state, hosts))
+        self.name_breach(
+            Invariant::ARollbackWithDataUndoesTheMigration,
+            self.databases.rollbacks.check_settled(state, hosts),
+        )
     }
 }

@@ -12,6 +12,7 @@ use quorate_state::{Claim, Hold, ServiceRecord, State};
 use super::excused_hosts::excused_hosts;
 use super::healthy_minimum::disturbed_instance;
 use super::{InvariantBreach, InvariantCheckers};
+use crate::Invariant;
 use crate::ground_truth::{CheckResult, TrueEvent};
 use crate::host::SimHost;
 use crate::host::context::SimContext;
@@ -48,15 +49,15 @@ impl InvariantCheckers {
                     .crashed_while_held
                     .extend(find_hold(&hosts[*host], process).map(|hold| (next_run, hold.clone())));
             }
-            // A recovery loses grants and holds, so only the end of such a world is judged.
-            TrueEvent::Spawned { host, process } if self.last_fork == Default::default() => {
+            // A recovery loses grants and holds.
+            TrueEvent::Spawned { host, process } if self.is_after_last_fork(process) => {
                 self.name_breach(
-                    "a_held_service_is_left_alone",
+                    Invariant::AHeldServiceIsLeftAlone,
                     self.relations.check_restart(&hosts[*host], process),
                 )?;
                 if !excused_hosts(hosts, &self.lease, ctx.now_us).contains(host) {
                     self.name_breach(
-                        "services_that_stay_apart_share_no_host",
+                        Invariant::ServicesThatStayApartShareNoHost,
                         check_apart(&hosts[*host], process),
                     )?;
                 }
@@ -67,28 +68,34 @@ impl InvariantCheckers {
                 let has_run_lately =
                     |slot: &SlotId| self.minimum.has_run_lately(slot, leader, hosts, ctx.now_us);
                 self.name_breach(
-                    "nothing_is_placed_before_its_prerequisites",
+                    Invariant::NothingIsPlacedBeforeItsPrerequisites,
                     self.relations.check_grants(state, plan, &has_run_lately),
                 )?;
-                self.name_breach("dependants_stop_first", check_stops(state, plan, hosts))?;
-                self.name_breach("a_held_service_is_left_alone", check_holds(state, plan))?;
+                self.name_breach(Invariant::DependantsStopFirst, check_stops(state, plan, hosts))?;
+                self.name_breach(Invariant::AHeldServiceIsLeftAlone, check_holds(state, plan))?;
             }
             TrueEvent::Accepted(command) => {
                 let counted = self.relations.count_move(command, hosts);
-                self.name_breach("rebalancing_comes_to_rest", counted)?;
+                self.name_breach(Invariant::RebalancingComesToRest, counted)?;
             }
             _ => {}
         }
         Ok(())
     }
 
+    fn is_after_last_fork(&self, process: &SimProcess) -> bool {
+        let (_, fork) = self.last_fork;
+        let recovery = self.data.state.as_ref().and_then(|state| state.cluster.recovery.as_ref());
+        recovery.map_or(fork == Revision::default(), |it| it.begun == fork && process.token.epoch >= it.epoch)
+    }
+
     /// Checks where the processes run once the cluster has settled after the heal.
     pub(super) fn check_final_places(&self, hosts: &[SimHost]) -> Result<(), InvariantBreach> {
         let Some(state) = newest_state(hosts) else { return Ok(()) };
         for service in state.services.values() {
-            self.name_breach("companions_end_up_together", check_together(state, service, hosts))?;
+            self.name_breach(Invariant::CompanionsEndUpTogether, check_together(state, service, hosts))?;
             self.name_breach(
-                "every_node_ends_up_with_one_instance",
+                Invariant::EveryNodeEndsUpWithOneInstance,
                 check_every_node(state, service, hosts),
             )?;
         }

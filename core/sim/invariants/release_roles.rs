@@ -29,11 +29,16 @@ pub(crate) fn check_roles(state: &State, ctx: &SimContext) -> CheckResult {
     Ok(())
 }
 
-/// The services that an operator's own command has stopped at some time.
+/// The services that an operator's own command has stopped, until they run again outside a release.
 #[derive(Clone, Default)]
 pub(crate) struct ServerChecker(BTreeSet<ServiceName>);
 
 impl ServerChecker {
+    /// A recovery may bring back a stop that was undone, or keep one whose command was never judged.
+    pub(crate) fn observe_recovery(&mut self, after: &State) {
+        self.0.extend(after.services.iter().filter(|(_, it)| it.stopped).map(|(name, _)| name.clone()));
+    }
+
     pub(crate) fn check_change(
         &mut self,
         before: &State,
@@ -41,14 +46,21 @@ impl ServerChecker {
         asked: Option<&Command>,
         ctx: &SimContext,
     ) -> CheckResult {
-        if let Some(Command::StopService { service }) = asked {
-            self.0.insert(service.clone());
-        }
-        // Whoever deploys an earlier version of the stack alone takes members out of its file.
-        if matches!(asked, Some(Command::Deploy { spec, .. }) if spec.stack.is_some()) {
-            let was_running = |name| before.services.get(name).is_some_and(|it| !it.stopped);
-            let stopped = after.services.iter().filter(|(name, it)| it.stopped && was_running(*name));
-            self.0.extend(stopped.map(|(name, _)| name.clone()));
+        // A release that is taken back may restore the stop.
+        self.0.retain(|name| {
+            after.services.get(name).is_some_and(|service| service.stopped)
+                || after.project_of(name).is_some_and(|project| after.candidates.contains_key(project))
+        });
+        match asked {
+            Some(Command::StopService { service }) => _ = self.0.insert(service.clone()),
+            // Whoever deploys an earlier version of the stack alone takes the members that it lacks out of its file.
+            Some(Command::Deploy { spec }) => {
+                let members = after.list_stack_members(&spec.name).into_iter().map(|it| &it.spec.name);
+                let is_left_out =
+                    |name: &&ServiceName| spec.stack.as_ref().is_some_and(|it| !it.services.contains(name));
+                self.0.extend(members.filter(is_left_out).cloned());
+            }
+            _ => {}
         }
         for (name, _) in
             after.services.iter().filter(|(name, it)| it.stopped && !it.deleting && !self.0.contains(*name))

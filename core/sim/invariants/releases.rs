@@ -6,18 +6,17 @@ use quorate_model::ids::{Revision, ServiceName};
 use quorate_state::command::{Actor, Command, Proposal};
 use quorate_state::{ReleaseFate, State};
 
+use super::recoveries::is_recovery;
 use super::release_roles::{ServerChecker, check_roles};
 use super::release_steps::StepChecker;
 use super::{release_outcomes, release_steps, release_trials};
-use crate::CoverageEvent;
 use crate::ground_truth::CheckResult;
 use crate::host::SimHost;
 use crate::host::context::SimContext;
+use crate::{CoverageEvent, Invariant};
 
-const AS_SAID: &str = "what_is_said_of_a_release_has_happened";
-
-/// The result of each check, with the name of its invariant.
-type Verdicts = Vec<(&'static str, CheckResult)>;
+/// The result of each check, with its invariant.
+type Verdicts = Vec<(Invariant, CheckResult)>;
 
 #[derive(Clone, Default)]
 pub(super) struct ReleaseHistory {
@@ -41,7 +40,9 @@ impl ReleaseHistory {
         let several = after.services.iter().filter(|(_, service)| service.spec.replicas > 1);
         self.scaled.extend(several.map(|(name, _)| name.clone()));
         // Around a recovery, one State does not follow from the other.
-        if after.cluster.recovery.is_some() || after.revision != Revision(before.revision.0 + 1) {
+        if is_recovery(before, after) || after.revision != Revision(before.revision.0 + 1) {
+            self.note_edits(before, after, true);
+            self.servers.observe_recovery(after);
             return Vec::new();
         }
         let is_asked = |proposal: &Proposal| matches!(proposal.actor, Actor::Operator { .. });
@@ -73,11 +74,11 @@ impl ReleaseHistory {
         ctx: &mut SimContext,
     ) -> Verdicts {
         let finished = self.steps.check_change(before, after, asked, hosts);
-        let mut verdicts = vec![("no_step_is_cut_short_unasked", finished)];
+        let mut verdicts = vec![(Invariant::NoStepIsCutShortUnasked, finished)];
         if ctx.has_releases {
-            verdicts.push(("a_member_has_the_role_of_its_program", check_roles(after, ctx)));
+            verdicts.push((Invariant::AMemberHasTheRoleOfItsProgram, check_roles(after, ctx)));
             verdicts.push((
-                "no_release_stops_its_own_server",
+                Invariant::NoReleaseStopsItsOwnServer,
                 self.servers.check_change(before, after, asked, ctx),
             ));
         }
@@ -86,7 +87,10 @@ impl ReleaseHistory {
             && before.releases_of(&project).next().is_some()
         {
             let to = to.map(|number| number.0);
-            verdicts.push((AS_SAID, release_outcomes::check_rollback(before, after, &project, to)));
+            verdicts.push((
+                Invariant::WhatIsSaidOfAReleaseHasHappened,
+                release_outcomes::check_rollback(before, after, &project, to),
+            ));
         }
         let mut has_new_fate = false;
         for ((project, number), release) in after.releases.iter() {
@@ -111,15 +115,17 @@ impl ReleaseHistory {
             let is_passed = after.releases_of(project).next().is_some_and(|(newest, _)| newest > *number);
             if !(has_data_back && is_passed && release.fate == ReleaseFate::TakenBack) {
                 let said = release_outcomes::check_fate(before, after, (project, *number), &self.edited);
-                verdicts.push((AS_SAID, said));
+                verdicts.push((Invariant::WhatIsSaidOfAReleaseHasHappened, said));
             }
             if asked.is_none() && !has_data_back {
                 let verdict = release_trials::check_verdict(before, project, release.fate);
-                verdicts.push(("a_release_is_judged_by_its_answers_and_its_data", verdict));
+                verdicts.push((Invariant::AReleaseIsJudgedByItsAnswersAndItsData, verdict));
             }
             if is_restore || release.fate == ReleaseFate::TakenBack {
-                verdicts
-                    .push(("no_rollback_runs_a_step", release_steps::check_rollback(before, after, project)));
+                verdicts.push((
+                    Invariant::NoRollbackRunsAStep,
+                    release_steps::check_rollback(before, after, project),
+                ));
             }
         }
         if !has_new_fate {

@@ -62,7 +62,7 @@ fn may_move(state: &State, service: &ServiceRecord) -> bool {
 /// The target of a move can fail or be drained before the instance gets there.
 const MAX_FUTILE_MOVES: usize = 2;
 /// A node is avoided for half an hour of the log's time, so a wrong clock can begin another round of tries.
-const CLOCK_JUMP: Millis = Millis(30 * 60_000);
+const AVOIDED_FOR: Millis = Millis(30 * 60_000);
 
 /// The moves of a slot since it last worked or was changed. A restarted leader replays its log, so the same run may be
 /// reported twice.
@@ -70,7 +70,8 @@ const CLOCK_JUMP: Millis = Millis(30 * 60_000);
 struct FailingSlot {
     /// The failed runs after which it has left a node.
     left_runs: BTreeSet<(Token, u32)>,
-    left_nodes: BTreeSet<NodeId>,
+    /// The nodes that it has to avoid, each with the log's time at which it left.
+    left_nodes: BTreeMap<NodeId, WallMs>,
     /// The claim that it has left last, until it has another.
     leaving: Option<Token>,
     /// How many moves have led to a node that it had left already.
@@ -108,15 +109,19 @@ impl MoveCounter {
                 {
                     let failing = self.slots.entry(slot.clone()).or_default();
                     if failing.left_runs.insert((*token, *run)) {
-                        failing.left_nodes.extend(self.nodes.get(&(slot.clone(), *token)).cloned());
+                        let left = self.nodes.get(&(slot.clone(), *token));
+                        failing.left_nodes.extend(left.map(|node| (node.clone(), self.time)));
                         failing.leaving = Some(*token);
                     }
                 }
             }
             TrueEvent::Committed { events, .. } => {
                 for record in events {
-                    if std::mem::replace(&mut self.time, record.at).0.abs_diff(record.at.0) > CLOCK_JUMP.0 {
-                        self.slots.clear();
+                    self.time = record.at;
+                    for failing in self.slots.values_mut() {
+                        failing
+                            .left_nodes
+                            .retain(|_, left_at| left_at.0.abs_diff(record.at.0) < AVOIDED_FOR.0);
                     }
                     if let Event::Granted { slot, node, token, .. } = &record.event {
                         self.check_grant(slot, node, *token)?;
@@ -131,7 +136,7 @@ impl MoveCounter {
     fn check_grant(&mut self, slot: &SlotId, node: &NodeId, token: Token) -> CheckResult {
         self.nodes.insert((slot.clone(), token), node.clone());
         let Some(failing) = self.slots.get_mut(slot) else { return Ok(()) };
-        if failing.leaving.take_if(|left| *left < token).is_some() && failing.left_nodes.contains(node) {
+        if failing.leaving.take_if(|left| *left < token).is_some() && failing.left_nodes.contains_key(node) {
             failing.futile_moves += 1;
         }
         if failing.futile_moves > MAX_FUTILE_MOVES {

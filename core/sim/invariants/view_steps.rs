@@ -4,7 +4,7 @@
 //! A step changes the folder of the stack that runs beside it. So data have a step's work if their writes descend from
 //! those that this folder had when the step began. In a project with its own database, the step changes that instead.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quorate_formats::spec::RunDigest;
 use quorate_model::ids::SlotId;
@@ -16,9 +16,9 @@ use quorate_state::command::{Command, DataChange};
 use quorate_view::Severity;
 
 use super::look::Look;
+use super::recoveries::is_before_recovery;
 use crate::ground_truth::{CheckResult, TrueEvent};
 use crate::host::SimHost;
-use crate::host::context::SimContext;
 use crate::host::folders::Writes;
 use crate::host::process::SimProcess;
 
@@ -30,7 +30,8 @@ pub(super) struct StepTruth {
     begun: BTreeMap<u64, Writes>,
     /// The steps that have succeeded, the earliest first.
     done: Vec<(SimProcess, Writes)>,
-    accepted: BTreeSet<SlotId>,
+    /// For each stack, how many of `done` there were when an operator last accepted that its data lack steps.
+    accepted: BTreeMap<SlotId, usize>,
 }
 
 fn find_stack<'a>(host: &'a SimHost, slot: &SlotId) -> Option<&'a SimProcess> {
@@ -56,7 +57,7 @@ impl StepTruth {
             TrueEvent::Committed { entry, .. } => {
                 for proposal in entry.proposals() {
                     if let Command::ChangeData(slot, DataChange::AcceptSteps) = &proposal.command {
-                        self.accepted.insert(slot.clone());
+                        self.accepted.insert(slot.clone(), self.done.len());
                     }
                 }
             }
@@ -74,33 +75,33 @@ impl StepTruth {
         writes.last >= wanted.last
     }
 
-    /// A later version of a step does the work of the earlier ones too.
-    fn lacks_step(&self, stack: &SimProcess, step: &ServiceRecord, ctx: &SimContext) -> bool {
+    /// A later version of a step does the work of the earlier ones too. What a recovery has lost from the log may be the
+    /// only record that the data went back, so a step has to have run since.
+    fn lacks_step(&self, stack: &SimProcess, step: &ServiceRecord, look: &Look<'_>) -> bool {
+        let accepted = self.accepted.get(&stack.slot).copied().unwrap_or(0);
+        let is_due = self.done[accepted..].iter().any(|(process, _)| {
+            process.slot.service == step.spec.name && !is_before_recovery(look.state, process.token)
+        });
         let runs = self.done.iter().filter(|(process, _)| process.slot.service == step.spec.name);
         let mut sufficient =
             runs.skip_while(|(process, _)| !process.spec.has_same_instance_spec(&step.spec)).peekable();
         let database =
-            step.spec.uses_database.as_ref().and_then(|project| ctx.database_server.find_live(project));
+            step.spec.uses_database.as_ref().and_then(|project| look.ctx.database_server.find_live(project));
         let has_run = sufficient.peek().is_some();
-        has_run
+        is_due
+            && has_run
             && !sufficient.any(|(process, writes)| match database {
                 Some(database) => database.contents.migrations.contains(&process.serial),
                 None => self.has_writes(stack, *writes),
             })
     }
 
-    /// What a recovery has lost from the log may be the only record that the data went back.
     pub(super) fn check_steps(&self, look: &Look<'_>) -> CheckResult {
         let state = look.state;
-        if look.view.verdict.level >= Severity::Warning
-            || state.level < FeatureLevel::V0_14
-            || state.cluster.recovery.is_some()
-        {
+        if look.view.verdict.level >= Severity::Warning || state.level < FeatureLevel::V0_14 {
             return Ok(());
         }
-        for slot in
-            state.stacks.keys().map(|owner| owner.first_slot()).filter(|it| !self.accepted.contains(it))
-        {
+        for slot in state.stacks.keys().map(|owner| owner.first_slot()) {
             let Some(home) = state.data_home(&slot) else { continue };
             let running = look.host_of(&home.node).and_then(|host| find_stack(&look.hosts[host], &slot));
             let Some(stack) = running.filter(|stack| stack.token == home.generation) else { continue };
@@ -113,7 +114,7 @@ impl StepTruth {
                     state.finished_run(&name.first_slot()).is_some_and(|run| run.is_finished_well());
                 let is_released =
                     state.project_of(name).is_some() && state.find_member_change(name).is_none();
-                if is_migration && is_finished && is_released && self.lacks_step(stack, step, look.ctx) {
+                if is_migration && is_finished && is_released && self.lacks_step(stack, step, look) {
                     return Err(format!(
                         "the verdict is {}, but {slot} has started with {}, which are from before {name}",
                         look.view.verdict.word, stack.found_writes

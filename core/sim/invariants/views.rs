@@ -15,13 +15,22 @@ use super::{
     InvariantBreach, InvariantCheckers, view_catalogue, view_data, view_health, view_problems, view_quorum,
     view_second_copies, view_stops,
 };
-use crate::CoverageEvent;
 use crate::host::context::SimContext;
 use crate::host::node_view::{self, NodeKnowledge, PROBE_INTERVAL_US};
 use crate::host::{SimHost, view_bugs};
+use crate::{CoverageEvent, Invariant};
 
-/// The names of the invariants, all of which begin alike.
-const VIEW_INVARIANT: &str = "a_view_";
+const VIEW_INVARIANTS: [Invariant; 9] = [
+    Invariant::AViewClaimsNoQuorumThatItLacks,
+    Invariant::AViewCallsHealthyOnlyWhatRuns,
+    Invariant::AViewCallsStoppedOnlyWhatHasStopped,
+    Invariant::AViewAgreesOnWhetherThereIsAProblem,
+    Invariant::AViewWarnsOfASecondCopy,
+    Invariant::AViewSaysWhereTheNewestDataAre,
+    Invariant::AViewWarnsOfDataFromBeforeAStep,
+    Invariant::AViewForetellsOnlyWhatHappens,
+    Invariant::AViewOfTheCatalogueIsTrueOrStale,
+];
 /// A view costs as much as many plans, so one is built for this many rounds of probes.
 const ROUNDS_PER_LOOK: u64 = 2;
 /// Decisions cost as much as several views, so one view in this many has them. The number is a prime above any number
@@ -53,7 +62,7 @@ impl InvariantCheckers {
         // Other planted bugs make views false too, and each bug must be found by its own checker.
         if ctx.now_us < (self.views.rounds + 1) * PROBE_INTERVAL_US
             || (ctx.has_planted_bugs()
-                && !self.only_invariant.is_some_and(|it| it.starts_with(VIEW_INVARIANT)))
+                && !self.only_invariant.is_some_and(|it| VIEW_INVARIANTS.contains(&it)))
         {
             return Ok(());
         }
@@ -114,15 +123,15 @@ impl InvariantCheckers {
             excused: &self.excused_hosts(hosts, ctx.now_us),
         };
         let results = [
-            ("a_view_claims_no_quorum_that_it_lacks", view_quorum::check_quorum(&look)),
-            ("a_view_calls_healthy_only_what_runs", view_health::check_health(&look)),
-            ("a_view_calls_stopped_only_what_has_stopped", view_stops::check_stops(&look)),
-            ("a_view_agrees_on_whether_there_is_a_problem", view_problems::check_agreement(&view)),
-            ("a_view_warns_of_a_second_copy", view_second_copies::check_second_copies(&view)),
-            ("a_view_says_where_the_newest_data_are", view_data::check_data(&look)),
-            ("a_view_warns_of_data_from_before_a_step", self.views.steps.check_steps(&look)),
-            ("a_view_foretells_only_what_happens", self.views.countdowns.check_countdowns(&look)),
-            ("a_view_of_the_catalogue_is_true_or_stale", view_catalogue::check_catalogue(&look)),
+            (Invariant::AViewClaimsNoQuorumThatItLacks, view_quorum::check_quorum(&look)),
+            (Invariant::AViewCallsHealthyOnlyWhatRuns, view_health::check_health(&look)),
+            (Invariant::AViewCallsStoppedOnlyWhatHasStopped, view_stops::check_stops(&look)),
+            (Invariant::AViewAgreesOnWhetherThereIsAProblem, view_problems::check_agreement(&view)),
+            (Invariant::AViewWarnsOfASecondCopy, view_second_copies::check_second_copies(&view)),
+            (Invariant::AViewSaysWhereTheNewestDataAre, view_data::check_data(&look)),
+            (Invariant::AViewWarnsOfDataFromBeforeAStep, self.views.steps.check_steps(&look)),
+            (Invariant::AViewForetellsOnlyWhatHappens, self.views.countdowns.check_countdowns(&look)),
+            (Invariant::AViewOfTheCatalogueIsTrueOrStale, view_catalogue::check_catalogue(&look)),
         ];
         ctx.count_event(CoverageEvent::ViewsJudged);
         if !view.standing.quorum {

@@ -17,22 +17,18 @@ use super::compose::ComposeProject;
 use super::databases::build_server;
 use super::operator::{put_config, set_repository};
 use super::releases::{self, DeployFlags};
-use super::tests::name;
+use super::tests::{name, recover_cluster};
 use super::{FIRST_CLONE_SEED, clones};
 use crate::faults::SimFault;
 use crate::host::messages::SimEvent;
 use crate::host::process::ServiceBehaviour;
 use crate::inject_fault::inject_fault;
-use crate::invariants::project_clones::{ENDS, HAS_DATA, IS_SEALED, SPARES_PRODUCTION};
 use crate::operator::newest_state;
 use crate::planted_bugs::BugKind;
 use crate::report::SeedsReport;
 use crate::script::{ClusterShape, Script};
 use crate::world::SimWorld;
-use crate::{CoverageEvent, PlantedBugs, SimOptions, run};
-
-/// The invariant that has ended a world.
-type Breach = String;
+use crate::{CoverageEvent, Invariant, PlantedBugs, SimOptions, run};
 
 /// The longest time that a test waits for anything.
 const PATIENCE_US: u64 = 20_000_000;
@@ -79,7 +75,7 @@ impl Site {
         site
     }
 
-    fn release_original(&mut self) -> Result<(), Breach> {
+    fn release_original(&mut self) -> Result<(), Invariant> {
         self.run_until(|site| {
             site.world.ctx.database_server.find_primary_host(site.world.ctx.now_us).is_some()
         })?;
@@ -104,7 +100,7 @@ impl Site {
     }
 
     #[track_caller]
-    fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<(), Breach> {
+    fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<(), Invariant> {
         let until_us = self.world.ctx.now_us + PATIENCE_US;
         while !is_done(self) {
             if self.world.ctx.now_us >= until_us {
@@ -121,13 +117,13 @@ impl Site {
             self.world.run_next_event();
             if let Some(found) = self.world.violation() {
                 println!("{}\n{}", found.last.join("\n"), found.detail);
-                return Err(found.invariant.clone());
+                return Err(found.invariant);
             }
         }
         Ok(())
     }
 
-    fn deploy_clone(&mut self, request: CloneRequest) -> Result<(), Breach> {
+    fn deploy_clone(&mut self, request: CloneRequest) -> Result<(), Invariant> {
         self.state().plan_clone(&request, Default::default()).unwrap();
         let next = self.state().releases_of(&request.name).count() + 1;
         for command in clones::build_deploy(self.state(), request, self.world.ctx.now_us) {
@@ -138,7 +134,7 @@ impl Site {
     }
 
     #[track_caller]
-    fn await_progress(&mut self, wanted: CloneProgress) -> Result<(), Breach> {
+    fn await_progress(&mut self, wanted: CloneProgress) -> Result<(), Invariant> {
         self.run_until(|site| CloneProgress::find(site.state(), &group("shop-pr1")) == Some(wanted))
     }
 
@@ -147,7 +143,7 @@ impl Site {
     }
 
     /// Heals the world, and gives it so much time to come to rest.
-    fn settle(mut self, ms: u64) -> Result<(), Breach> {
+    fn settle(mut self, ms: u64) -> Result<(), Invariant> {
         self.world.end_us = self.world.ctx.now_us + ms * 1_000;
         self.world.ctx.schedule_after(0, SimEvent::Heal);
         self.run_until(|site| !site.world.is_running())
@@ -217,7 +213,7 @@ fn the_host_of_a_clone_reboots_at_each_stage() {
 }
 
 /// A clone of a backup that soon expires, a restart of the original beside it, and a proof.
-fn live_through_all(mut site: Site, bug: Option<BugKind>) -> Result<(), Breach> {
+fn live_through_all(mut site: Site, bug: Option<BugKind>) -> Result<(), Invariant> {
     site.world.ctx.planted_bugs = bug.map(PlantedBugs::with_bug).unwrap_or_default();
     let lifetime = (bug != Some(BugKind::ClonesComeFirst)).then_some(Millis(7_000));
     site.deploy_clone(CloneRequest { lifetime, ..describe_clone(WantedCloneData::LatestBackup) })?;
@@ -230,24 +226,26 @@ fn live_through_all(mut site: Site, bug: Option<BugKind>) -> Result<(), Breach> 
 }
 
 #[test]
-fn each_checker_of_clones_finds_its_bugs() {
-    let site = Site::new(1);
+fn a_clone_expires_beside_a_restart_and_a_proof() {
+    assert_eq!(live_through_all(Site::new(1), None), Ok(()));
+}
+
+#[test]
+fn a_clone_that_is_made_after_a_recovery_is_judged() {
+    let mut site = Site::new(1);
+    recover_cluster(&mut site.world);
     assert_eq!(live_through_all(site.clone(), None), Ok(()));
-    let bugs = [
-        (BugKind::CloneMountsOriginal, IS_SEALED),
-        (BugKind::CloneUsesOriginalDatabase, IS_SEALED),
-        (BugKind::CloneKeepsHostName, IS_SEALED),
-        (BugKind::CloneMakesBackups, IS_SEALED),
-        (BugKind::CloneStartsEmpty, HAS_DATA),
-        (BugKind::CloneLacksDatabase, HAS_DATA),
-        (BugKind::ClonesComeFirst, SPARES_PRODUCTION),
-        (BugKind::CloneFoldersAreKept, ENDS),
-        (BugKind::ClonesNeverExpire, ENDS),
-        (BugKind::ProofsNeverEnd, ENDS),
-    ];
-    let found =
-        bugs.map(|(bug, _)| (bug, live_through_all(site.clone(), Some(bug)).err().unwrap_or_default()));
-    assert_eq!(found, bugs.map(|(bug, invariant)| (bug, invariant.to_owned())));
+    assert_eq!(
+        live_through_all(site, Some(BugKind::CloneStartsEmpty)),
+        Err(Invariant::NoCloneStartsWithoutItsData)
+    );
+}
+
+pub(crate) fn find_with_clone(invariant: Invariant, bugs: &[BugKind]) {
+    let site = Site::new(1);
+    for bug in bugs {
+        assert_eq!(live_through_all(site.clone(), Some(*bug)), Err(invariant), "{bug:?}");
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use quorate_model::ids::{GroupName, Token};
-use quorate_model::observation::ExecutorFact;
+use quorate_model::observation::{ExecutorFact, ExitKind};
 use quorate_model::project_database::orders::DatabaseOrder;
 use quorate_model::project_database::{BeforeRelease, DatabaseVersion};
 use quorate_model::spec::ExecutorKind;
@@ -17,24 +17,20 @@ use super::database_faults::{DatabaseStage, Victim};
 use super::databases::build_server;
 use super::operator::{put_config, set_repository};
 use super::releases::{DeployFlags, build_deploy};
-use super::tests::name;
+use super::tests::{name, recover_cluster};
 use crate::faults::SimFault;
 use crate::host::database_server::DatabaseContents;
 use crate::host::images::image_of;
 use crate::host::messages::SimEvent;
 use crate::host::process::ServiceBehaviour;
 use crate::inject_fault::inject_fault;
-use crate::invariants::project_databases::{HAS_ACCESS, KEEPS_WRITES, ONE_CHOICE, ROLLS_BACK, SPARES_OTHERS};
 use crate::operator::newest_state;
 use crate::planted_bugs::BugKind;
 use crate::recovery::force_quorum;
 use crate::report::SeedsReport;
 use crate::script::{ClusterShape, Script};
 use crate::world::SimWorld;
-use crate::{CoverageEvent, PlantedBugs, SimOptions, run};
-
-/// The invariant that has ended a world.
-type Breach = String;
+use crate::{CoverageEvent, Invariant, PlantedBugs, SimOptions, run};
 
 /// Three hosts with a server and two projects. `shop` runs neither beside the primary nor beside the leader.
 #[derive(Clone)]
@@ -52,7 +48,7 @@ fn build_project(name: &'static str) -> ComposeProject {
 }
 
 impl Site {
-    fn new(planted_bugs: PlantedBugs) -> Result<Self, Breach> {
+    fn new(planted_bugs: PlantedBugs) -> Result<Self, Invariant> {
         let script = Script::new(ClusterShape::default(), &[])
             .with_request(500, put_config("backup").unwrap())
             .with_request(1_500, set_repository(Some("/site")))
@@ -97,24 +93,24 @@ impl Site {
     }
 
     #[track_caller]
-    fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<(), Breach> {
+    fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<(), Invariant> {
         while !is_done(self) {
             assert!(self.world.is_running(), "{:#?}", self.world.ctx.last_lines);
             self.world.run_next_event();
             if let Some(found) = self.world.violation() {
                 println!("{}\n{}", found.last.join("\n"), found.detail);
-                return Err(found.invariant.clone());
+                return Err(found.invariant);
             }
         }
         Ok(())
     }
 
-    fn wait(&mut self, ms: u64) -> Result<(), Breach> {
+    fn wait(&mut self, ms: u64) -> Result<(), Invariant> {
         let until_us = self.world.ctx.now_us + ms * 1_000;
         self.run_until(|site| site.world.ctx.now_us >= until_us)
     }
 
-    fn release(&mut self, project: &ComposeProject) -> Result<(), Breach> {
+    fn release(&mut self, project: &ComposeProject) -> Result<(), Invariant> {
         let group = project.group().unwrap();
         let next = self.state().releases_of(&group).count() as u64 + 1;
         self.ask(build_deploy(project, self.state(), DeployFlags::default()).unwrap());
@@ -135,7 +131,7 @@ impl Site {
     }
 
     /// Releases a migration, and asks for the way back.
-    fn migrate_and_regret(&mut self) -> Result<(), Breach> {
+    fn migrate_and_regret(&mut self) -> Result<(), Invariant> {
         self.shop.upgrade(None);
         self.release(&self.shop.clone())?;
         assert_eq!(self.read_database("shop").migrations.len(), 2);
@@ -144,7 +140,7 @@ impl Site {
         Ok(())
     }
 
-    fn await_earlier_code(&mut self) -> Result<(), Breach> {
+    fn await_earlier_code(&mut self) -> Result<(), Invariant> {
         self.run_until(|site| site.runs_image("app:1"))?;
         self.wait(2_000)
     }
@@ -180,7 +176,7 @@ fn a_rollback_with_data_survives_the_death_of_the_leader_at_each_stage() {
 }
 
 /// A rotation, a rollback with data, an order from before it that arrives late, and the way forward again.
-fn live_through_all(planted_bugs: PlantedBugs) -> Result<Site, Breach> {
+fn live_through_all(planted_bugs: PlantedBugs) -> Result<Site, Invariant> {
     let mut site = Site::new(planted_bugs)?;
     site.ask(Command::SteerDatabase(site.group.clone(), DatabaseAction::RotatePassword));
     site.run_until(|site| site.world.ctx.coverage.contains_key(&CoverageEvent::LoginsClosed))?;
@@ -214,19 +210,47 @@ fn an_undone_rollback_has_the_migrated_database_again_and_keep_erases_the_other(
 }
 
 #[test]
-fn each_checker_of_databases_finds_its_bugs() {
+fn a_way_back_after_a_recovery_is_judged() {
+    let mut site = Site::new(PlantedBugs::default()).unwrap();
+    recover_cluster(&mut site.world);
+    let go_back = |bugs| {
+        let mut site = site.clone();
+        site.world.ctx.planted_bugs = bugs;
+        site.migrate_and_regret().and_then(|()| site.await_earlier_code()).err()
+    };
+    assert_eq!(go_back(PlantedBugs::default()), None);
     for (bug, invariant) in [
-        (BugKind::ProvisionIsAssumed, HAS_ACCESS),
-        (BugKind::RotationClosesBothLogins, HAS_ACCESS),
-        (BugKind::RestoreKeepsDatabase, ONE_CHOICE),
-        (BugKind::ServerForgetsToken, ONE_CHOICE),
-        (BugKind::RestoreTakesWholeServer, SPARES_OTHERS),
-        (BugKind::EraseReplacedDatabase, KEEPS_WRITES),
-        (BugKind::LoadCopiesLiveDatabase, ROLLS_BACK),
+        (BugKind::RestoreKeepsDatabase, Invariant::FilesAndDatabaseBelongToOneChoice),
+        (BugKind::LoadCopiesLiveDatabase, Invariant::ARollbackWithDataUndoesTheMigration),
     ] {
-        let breach = live_through_all(PlantedBugs::with_bug(bug).judged_only_by(invariant)).err();
-        assert_eq!(breach.as_deref(), Some(invariant), "{bug:?}");
+        assert_eq!(go_back(PlantedBugs::with_bug(bug)), Some(invariant), "{bug:?}");
     }
+}
+
+#[test]
+fn a_restart_without_its_database_is_excused_only_if_the_server_has_lost_its_data() {
+    let site = Site::new(PlantedBugs::default()).unwrap();
+    let crash_application = |mut site: Site| {
+        let host = site.find_host(Victim::StackNode).unwrap();
+        let find_application = |site: &Site| {
+            let mut processes = site.world.hosts[host].processes.iter();
+            processes.find(|it| it.slot.service == name("shop-app")).map(|it| (it.serial, it.restart))
+        };
+        let (serial, _) = find_application(&site).unwrap();
+        site.world.ctx.schedule_after(0, SimEvent::EndProcess { host, serial, kind: ExitKind::Failed });
+        site.run_until(|site| find_application(site).is_some_and(|(_, restart)| restart > 0))
+    };
+    let mut emptied = site.clone();
+    emptied.world.ctx.database_server.initialize(&build_server(3).unwrap());
+    assert_eq!(crash_application(emptied), Ok(()));
+    let mut dropped = site;
+    dropped.world.ctx.database_server.projects.remove(&dropped.group);
+    assert_eq!(crash_application(dropped), Err(Invariant::NoContainerIsWithoutItsDatabaseOrLogin));
+}
+
+pub(crate) fn find_with_database(invariant: Invariant, bug: BugKind) {
+    let breach = live_through_all(PlantedBugs::with_bug(bug).judged_only_by(invariant)).err();
+    assert_eq!(breach, Some(invariant), "{bug:?}");
 }
 
 #[test]

@@ -6,22 +6,25 @@
 pub(crate) mod bugs;
 pub(crate) mod clone_faults;
 #[cfg(test)]
-mod clone_tests;
+pub(crate) mod clone_tests;
 pub(crate) mod clones;
 pub(crate) mod commands;
 mod compose;
 pub(crate) mod database_faults;
 #[cfg(test)]
-mod database_tests;
+pub(crate) mod database_tests;
 mod databases;
 mod loose_services;
 pub(crate) mod operator;
+#[cfg(test)]
+pub(crate) mod release_bug_tests;
+pub(crate) mod release_bugs;
 pub(crate) mod release_faults;
 #[cfg(test)]
-mod release_tests;
+pub(crate) mod release_tests;
 mod releases;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 #[cfg(test)]
 mod wait_tests;
 

@@ -28,12 +28,12 @@ use crate::random::SimRandom;
 use crate::report::SeedsReport;
 use crate::script::{ClusterShape, Script};
 use crate::world::SimWorld;
-use crate::{CoverageEvent, PlantedBugs, SimOptions, run};
+use crate::{CoverageEvent, Invariant, PlantedBugs, SimOptions, run};
 
 /// A project with a step and an overlapping application, whose first release is done.
-struct Shop {
-    world: SimWorld,
-    project: ComposeProject,
+pub(super) struct Shop {
+    pub(super) world: SimWorld,
+    pub(super) project: ComposeProject,
     group: GroupName,
 }
 
@@ -46,7 +46,7 @@ impl Shop {
         Self::with_bugs(PlantedBugs::default(), edit)
     }
 
-    fn with_bugs(bugs: PlantedBugs, edit: impl FnOnce(&mut ComposeProject)) -> Self {
+    pub(super) fn with_bugs(bugs: PlantedBugs, edit: impl FnOnce(&mut ComposeProject)) -> Self {
         let mut world = build_world(Script::new(ClusterShape::default(), &[]), bugs);
         world.ctx.has_releases = true;
         let step = ServiceBehaviour { work_ms: 400, ..ServiceBehaviour::default() };
@@ -66,7 +66,7 @@ impl Shop {
         newest_state(&self.world.hosts, &self.world.ctx).unwrap()
     }
 
-    fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) -> State {
+    pub(super) fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) -> State {
         while !is_done(self) {
             assert!(self.world.is_running(), "{:?}", self.world.violation());
             self.world.run_next_event();
@@ -94,17 +94,17 @@ impl Shop {
         self.run_until(|shop| newest(shop) != known)
     }
 
-    fn deploy(&mut self, flags: DeployFlags) -> State {
+    pub(super) fn deploy(&mut self, flags: DeployFlags) -> State {
         self.request(build_deploy(&self.project, self.state(), flags).unwrap())
     }
 
-    fn find_process(&self, service: &str) -> Option<(usize, &SimProcess)> {
+    pub(super) fn find_process(&self, service: &str) -> Option<(usize, &SimProcess)> {
         let hosts = self.world.hosts.iter();
         let mut all = hosts.flat_map(|host| host.processes.iter().map(|process| (host.index, process)));
         all.find(|(_, process)| process.slot.service == name(service))
     }
 
-    fn loose(&mut self) -> &mut LooseServices {
+    pub(super) fn loose(&mut self) -> &mut LooseServices {
         self.project.loose.as_mut().unwrap()
     }
 }
@@ -238,14 +238,12 @@ fn data_from_before_a_step_are_a_mismatch_until_the_same_file_has_run_it() {
     assert_eq!(shop.await_fate(ReleaseFate::Done).list_step_mismatches(), []);
 }
 
-#[test]
-fn a_healthy_verdict_on_data_from_before_a_step_is_found() {
-    let invariant = "a_view_warns_of_data_from_before_a_step";
+pub(crate) fn find_healthy_verdict_on_data_from_before_a_step(invariant: Invariant) {
     let mut shop = start_empty(PlantedBugs::with_bug(BugKind::StepsStayFinished).judged_only_by(invariant));
     while shop.world.is_running() {
         shop.world.run_next_event();
     }
-    assert_eq!(shop.world.violation().map(|found| found.invariant.as_str()), Some(invariant));
+    assert_eq!(shop.world.violation().map(|found| found.invariant), Some(invariant));
 }
 
 #[test]
@@ -322,12 +320,14 @@ fn sites_whose_services_are_edited_break_no_invariant() {
 
 /// A project without volumes, whose server `cache` has no `restart` and writes to a folder of the host.
 fn build_shop_with_cache() -> Shop {
-    Shop::with(|project| {
-        let mut loose = LooseServices { is_spool_on_host: true, ..LooseServices::default() };
-        (loose.server.is_present, loose.server.has_mount) = (true, true);
-        project.shipping.is_stateless = true;
-        project.loose = Some(loose);
-    })
+    Shop::with(add_cache)
+}
+
+pub(super) fn add_cache(project: &mut ComposeProject) {
+    let mut loose = LooseServices { is_spool_on_host: true, ..LooseServices::default() };
+    (loose.server.is_present, loose.server.has_mount) = (true, true);
+    project.shipping.is_stateless = true;
+    project.loose = Some(loose);
 }
 
 #[test]
@@ -350,6 +350,28 @@ fn a_server_outlives_the_rollback_of_its_dependant_and_a_wrong_stop_or_role_is_f
     });
     assert!(ServerChecker::default().check_change(&before, &after, None, ctx).is_err());
     assert!(check_roles(&after, ctx).is_err());
+}
+
+#[test]
+fn an_operator_excuses_only_the_servers_that_were_stopped_and_only_until_they_run_again() {
+    let mut shop = Shop::new();
+    let running = shop.begin_release(None);
+    let done = shop.await_fate(ReleaseFate::Done);
+    let service = name("shop-db");
+    let mut stopped = done.clone();
+    stopped.services.update(&service, |service| service.stopped = true);
+    let ctx = &shop.world.ctx;
+
+    let stack = Command::Deploy { spec: done.services.get(&name("shop.stack")).unwrap().spec.clone() };
+    assert!(ServerChecker::default().check_change(&running, &stopped, Some(&stack), ctx).is_err());
+
+    let mut checker = ServerChecker::default();
+    assert_eq!(
+        checker.check_change(&running, &stopped, Some(&Command::StopService { service }), ctx),
+        Ok(())
+    );
+    assert_eq!(checker.check_change(&stopped, &done, None, ctx), Ok(()));
+    assert!(checker.check_change(&running, &stopped, None, ctx).is_err());
 }
 
 #[test]

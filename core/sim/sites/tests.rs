@@ -14,16 +14,15 @@ use super::commands::WEIGHTS;
 use super::compose::ComposeProject;
 use crate::faults::SimFault;
 use crate::ground_truth::TrueEvent;
+use crate::operator::newest_state;
 use crate::planted_bugs::BugKind;
 use crate::random::SimRandom;
+use crate::recovery::force_quorum;
 use crate::report::SeedsReport;
 use crate::script::{ClusterShape, Script};
 use crate::tests::finds_in;
 use crate::world::SimWorld;
-use crate::{CoverageEvent, PlantedBugs, SimOptions, run};
-
-const TWO_NAMES: &str = "no_member_runs_under_two_names";
-const HELD_DATA: &str = "held_data_stay_where_they_are";
+use crate::{CoverageEvent, Invariant, PlantedBugs, SimOptions, run};
 
 pub(super) fn name(text: &str) -> ServiceName {
     text.parse().unwrap()
@@ -57,6 +56,19 @@ pub(super) fn build_world(script: Script, planted_bugs: PlantedBugs) -> SimWorld
         host.facts.executors.push(ExecutorFact::new(ExecutorKind::Docker, "6"));
     }
     world
+}
+
+/// Forces the quorum with all hosts as survivors, and runs until the cluster is whole again.
+pub(super) fn recover_cluster(world: &mut SimWorld) {
+    let survivors = Vec::from_iter(0..world.hosts.len());
+    force_quorum(&mut world.hosts, &mut world.ctx, &survivors, 500, false);
+    let until_us = world.ctx.now_us + 8_000_000;
+    while world.ctx.now_us < until_us {
+        world.run_next_event();
+    }
+    assert_eq!(world.violation(), None);
+    let recovery = &newest_state(&world.hosts, &world.ctx).unwrap().cluster.recovery;
+    assert!(recovery.as_ref().is_some_and(|recovery| !recovery.open), "{recovery:?}");
 }
 
 /// Returns the leader's last plan, with what it was made from.
@@ -176,16 +188,18 @@ fn a_renamed_member_gets_no_grant_however_it_came_to_be_wanted() {
     assert!(is_granted(&state, "shop-db", "n1"));
 }
 
-#[test]
-fn drawn_sites_find_a_member_that_runs_under_two_names() {
-    let planted_bugs = PlantedBugs::with_bug(BugKind::ForgetWhoLeftStack).judged_only_by(TWO_NAMES);
-    finds_in(&SimOptions { site: true, planted_bugs, ..SimOptions::default() }, 40, &[TWO_NAMES]);
+pub(crate) fn find_member_under_two_names(invariant: Invariant) {
+    let planted_bugs = PlantedBugs::with_bug(BugKind::ForgetWhoLeftStack).judged_only_by(invariant);
+    finds_in(&SimOptions { site: true, planted_bugs, ..SimOptions::default() }, 40, &[invariant]);
+}
+
+fn lose_host_of_held_database() -> Script {
+    with_held_database().with_fault(9_000, SimFault::Reboot { host: 0, ms: 60_000 })
 }
 
 #[test]
 fn a_stack_with_a_held_member_waits_for_its_host_as_foretold() {
-    let script = with_held_database().with_fault(9_000, SimFault::Reboot { host: 0, ms: 60_000 });
-    let mut world = build_world(script.clone(), PlantedBugs::default());
+    let mut world = build_world(lose_host_of_held_database(), PlantedBugs::default());
     let (state, observed, _) = run_until(&mut world, 8_900);
     let verdicts = quorate_detect::detect(&observed, &state);
     let loss =
@@ -203,9 +217,11 @@ fn a_stack_with_a_held_member_waits_for_its_host_as_foretold() {
     );
     let (state, ..) = run_until(&mut world, 23_000);
     assert_ne!(state.find_data_node(&name("shop.stack").first_slot()), Some(&world.hosts[0].name));
+}
 
-    let bug = PlantedBugs::with_bug(BugKind::HoldLeavesDataFree).judged_only_by(HELD_DATA);
-    assert_eq!(build_world(script, bug).run().violations[0].invariant, HELD_DATA);
+pub(crate) fn find_failover_of_held_data(invariant: Invariant) {
+    let bug = PlantedBugs::with_bug(BugKind::HoldLeavesDataFree).judged_only_by(invariant);
+    assert_eq!(build_world(lose_host_of_held_database(), bug).run().violations[0].invariant, invariant);
 }
 
 #[test]
