@@ -88,9 +88,17 @@ impl CertificateOrders {
             offer: watch::Sender::new(IssuerOffer::default()),
             has_account: false,
         };
+        orders.forget_open_orders();
         orders.update_names();
         orders.publish();
         orders
+    }
+
+    /// The name of an interrupted order may never be ordered again, so its files cannot wait for the next round.
+    fn forget_open_orders(&self) {
+        if let Err(error) = self.storage.remove_open_orders() {
+            writeln!(stderr(), "cannot remove the files of an interrupted order: {error}").ok();
+        }
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<IssuerOffer> {
@@ -181,6 +189,7 @@ impl CertificateOrders {
                 let outcome = self.await_orders(&mut round, &mut open).await;
                 let is_account_refused = round.log.is_account_refused();
                 round.end().await;
+                self.forget_open_orders();
                 if is_account_refused {
                     self.has_account = false;
                     self.storage.remove_accounts();

@@ -12,6 +12,8 @@ use serde::Deserialize;
 use super::bundle::PemBundle;
 use super::protocol::{CHALLENGE_PATH, IssuedFiles};
 
+const CHALLENGES_FOLDER: &str = "challenge_tokens";
+
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct StoredChallenge {
@@ -72,10 +74,20 @@ impl CaddyStorage {
         usable.max_by_key(|(_, validity)| validity.from)
     }
 
-    /// Removes what an interrupted order has left: locks, which Caddy would wait for, and a certificate beside another
-    /// one's key, which it would never replace. No Caddy may be running.
-    pub(super) fn remove_leftovers(&self, names: &[String]) -> io::Result<()> {
+    /// Removes the locks of interrupted orders, which Caddy would wait for, and their challenges, which would be answered
+    /// for ever. No Caddy may be running.
+    pub(super) fn remove_open_orders(&self) -> io::Result<()> {
         unless_gone(fs::remove_dir_all(self.root.join("locks")))?;
+        for folder in self.list_authority_folders("acme") {
+            unless_gone(fs::remove_dir_all(folder.join(CHALLENGES_FOLDER)))?;
+        }
+        Ok(())
+    }
+
+    /// Removes open orders, and a certificate beside another one's key, which Caddy would never replace. No Caddy may be
+    /// running.
+    pub(super) fn remove_leftovers(&self, names: &[String]) -> io::Result<()> {
+        self.remove_open_orders()?;
         for (chain, files) in names.iter().flat_map(|name| self.read_files(name)) {
             if PemBundle::parse(files.to_pem()).is_err() {
                 fs::remove_file(chain)?;
@@ -101,7 +113,7 @@ impl CaddyStorage {
     pub(super) fn answer_challenge(&self, path: &str) -> Option<String> {
         let token = path.strip_prefix(CHALLENGE_PATH)?;
         let folders = self.list_authority_folders("acme").into_iter();
-        let entries = folders.filter_map(|folder| fs::read_dir(folder.join("challenge_tokens")).ok());
+        let entries = folders.filter_map(|folder| fs::read_dir(folder.join(CHALLENGES_FOLDER)).ok());
         entries.flatten().flatten().find_map(|entry| {
             let challenge: StoredChallenge =
                 serde_json::from_str(&read_small_text(entry.path()).ok()?).ok()?;

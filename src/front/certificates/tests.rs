@@ -141,6 +141,20 @@ async fn a_front_gets_each_new_certificate_and_serves_it_without_the_issuer() {
 }
 
 #[tokio::test]
+async fn an_issuer_forgets_the_order_that_its_death_has_interrupted() {
+    let storage = tempdir().unwrap();
+    let left = [
+        format!("acme/{AUTHORITY}/challenge_tokens/gone.example.json"),
+        "locks/issue_cert_gone.example.lock".to_owned(),
+    ];
+    let account = format!("acme/{AUTHORITY}/users/default/default.key");
+    left.iter().chain([&account]).for_each(|path| write_file(storage.path(), path, "{}"));
+    let issuer = start_issuer(storage, "a.example").await;
+    assert_eq!(left.map(|path| issuer.folder.path().join(path).exists()), [false, false]);
+    assert!(issuer.folder.path().join(account).exists());
+}
+
+#[tokio::test]
 async fn single_files_are_offered_under_the_current_pair() {
     let storage = tempdir().unwrap();
     let stored = store_certificate(storage.path(), "a.example");
