@@ -23,7 +23,7 @@ ARCHIVE = "release.tar"
 # A clone's bridge and table are named by a digest, so any of them counts.
 UNNAMED_TRACES = ("bridge br-5e", "table inet quorate_seal_", "table ip quorate_seal_", "table bridge quorate_seal_")
 # The front keeps the certificate of any name that it no longer serves. It has none of a clone's data.
-CERTIFICATES = re.compile(r"file /var/lib/quorate/node/(instances|standby)/front-issuer\.0/(\w/)?certificates/")
+CERTIFICATES = re.compile(r"file /var/lib/quorate/node/(instances|standby)/front-issuer\.0/(certificates|\w)/certificates/")
 # Two orders share an address, one has no coupon, and one has no items.
 ORDERS = """truncate orders, marks; insert into orders (email, coupon, quantity) values
 ('ann@customer.example', 'spring', 2), ('ann@customer.example', null, 1), ('bob@customer.example', 'fall', 0)"""
