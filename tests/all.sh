@@ -2,7 +2,7 @@
 # The one test command. It names and installs the tools that its steps need, runs the tests in lanes, and prints their times.
 #
 #   tests/all.sh            the format check and the lanes `pure` and `functional`
-#   tests/all.sh ci         every step but `heavy`; .ci/run does the same after installing the parts
+#   tests/all.sh ci         every step but `heavy`; .ci/run does the same after installing the parts, and then takes a turn
 #   tests/all.sh full       every step
 #   tests/all.sh STEP..     only these steps
 #
@@ -14,7 +14,8 @@
 #   deadline     tests whose names begin with `timed_`: they have a time limit, so each runs alone
 #   guests       tests that start an emulated machine; each runs alone
 #   compat       tests that run the program of the last release, which is built from the history
-#   heavy        the tests that need the most processor time, and those with the programs of 0.5, 0.8 and 0.12
+#   heavy        the tests that need the most processor time, and those with the programs of 0.5, 0.8 and 0.12;
+#                QUORATE_HEAVY names one group of tests/heavy.txt
 #
 # Some tests need a part of the host, such as Docker or PostgreSQL: see tests/parts/list.sh. If a part is missing, its
 # tests are skipped and the part is named. QUORATE_REQUIRE=docker,postgres installs those parts and fails without them.
@@ -41,6 +42,8 @@ wants() { [[ " ${steps[*]} " == *" $1 "* ]]; }
 wants_nodes() { wants functional || wants deadline || wants guests || wants compat || wants heavy; }
 wants_tests() { wants pure || wants sim || wants_nodes; }
 fail() { echo "tests/all.sh: $*" >&2; exit 1; }
+read_heavy_groups() { awk '!/^(#|$)/ && $3 != "-" { print $1, $2, $3 }' tests/heavy.txt; }
+[ -z "${QUORATE_HEAVY:-}" ] || grep -q "^$QUORATE_HEAVY " tests/heavy.txt || fail "tests/heavy.txt has no group $QUORATE_HEAVY"
 
 IFS=, read -ra named <<<"${QUORATE_REQUIRE:-}"
 required=()
@@ -142,6 +145,10 @@ list_all_programs() { tests/list-programs.sh "$work/all.json" "${cargo_flags[@]}
 nextest=(cargo nextest run --cargo-metadata "$work/metadata.json" --no-tests="$empty_lane")
 real='binary(=system) or binary(=executors) or binary(=raft)'
 run_lane() { "${nextest[@]}" --binaries-metadata "$work/real.json" --profile "$1" -E "($real) and ($2) and $runnable"; } # LANE FILTER
+has_tests() { # FILTER
+  [ -n "$(cargo nextest list --cargo-metadata "$work/metadata.json" --binaries-metadata "$work/real.json" \
+    --message-format oneline -E "($real) and ($1) and $runnable")" ]
+}
 run_pure() {
   list_all_programs &&
     "${nextest[@]}" --binaries-metadata "$work/all.json" --profile pure -E "not ($real or package(quorate-sim)) and $runnable"
@@ -196,8 +203,9 @@ mapfile -t host_parts < <(printf '%s\n' "${!TESTS_OF[@]}" | grep -vxE 'released|
 early=()
 for part in "${required[@]}"; do [[ $part =~ ^(released|old-releases)$ ]] || early+=("$part"); done
 releases=()
-if is_required released || wants compat || wants heavy; then releases+=(released); fi
-if is_required old-releases || wants heavy; then releases+=(old-releases); fi
+needs_old_releases() { wants heavy && [ "${QUORATE_HEAVY:-old-releases}" = old-releases ]; }
+if is_required released || wants compat || needs_old_releases; then releases+=(released); fi
+if is_required old-releases || needs_old_releases; then releases+=(old-releases); fi
 install_parts "${early[@]}" &
 installing=$!
 skipped=()
@@ -211,16 +219,8 @@ timed parts check_parts "${host_parts[@]}"
 
 guests='test(/^(machines::|cgroup2::|partition::engines::(machine|moves)::|updates::an_updated_node|watchdog::a_host_whose)/)'
 deadline="test(/(^|::)timed_/) and not $guests"
-# With these, a run on two processors would take well over an hour. The lane `guests` keeps a machine's life and its deadline.
-heavy_names=(
-  'cluster::(agents::the_bench|artifacts::a_package_reaches|growth::history_and|imports::a_compose_file|monitoring::a_collector)'
-  'cluster::(notifications::each_incident|packages::an_upgrade|rest::drawn_requests|room::root_copies|standby_disks::full::)'
-  'cockpit::(tour|tape)::' 'contract::rootless::' 'demo::scenarios::the_drill' 'formats::drawn_'
-  'hosts::(tutorial::thirteen|site::(clones|laptop)::|sickness::|shutdowns::|state_disk::)'
-  'machines::(consoles::|disks::|a_machine_stands|a_node_or_daemon|an_emulator|ends_are|what_libvirt)'
-  'partition::(cells::|engines::(machine|moves)::|primaries::(administration::|backups::|damage::postgres))'
-)
-heavy="(test(/^($(IFS='|' && echo "${heavy_names[*]}"))/) and not ($deadline) or test(/${TESTS_OF[old-releases]}/))"
+heavy_names=$(read_heavy_groups | cut -d' ' -f3 | paste -sd'|')
+heavy="(test(/^($heavy_names)/) and not ($deadline) or test(/${TESTS_OF[old-releases]}/))"
 compat="test(/${TESTS_OF[released]}/)"
 # The lanes of real nodes wait for much of their time. That is enough for the steps without time limits.
 [ ${#releases[@]} = 0 ] || start_when_idle releases install_parts "${releases[@]}"
@@ -241,8 +241,19 @@ check_parts "${releases[@]}"
 if wants compat && has_released; then timed compat in_memory run_lane functional "$compat and not $heavy"; fi
 for step in "${!idle_steps[@]}"; do timed "$step" finish_idle_step "$step"; done
 if wants heavy; then
-  timed heavy in_memory run_lane functional "$heavy and not $guests"
-  timed heavy-guests run_lane guests "$heavy and $guests"
+  chosen=$heavy
+  case ${QUORATE_HEAVY:-} in
+    '') ;;
+    old-releases) chosen="test(/${TESTS_OF[old-releases]}/)" ;;
+    *) chosen+=" and test(/^($(read_heavy_groups | awk -v name="$QUORATE_HEAVY" '$1 == name { print $3 }'))/) and not test(/${TESTS_OF[old-releases]}/)" ;;
+  esac
+  # A group may lack one of the two kinds of tests, but not both.
+  if has_tests "$chosen and $guests"; then
+    if has_tests "$chosen and not $guests"; then timed heavy in_memory run_lane functional "$chosen and not $guests"; fi
+    timed heavy-guests run_lane guests "$chosen and $guests"
+  else
+    timed heavy in_memory run_lane functional "$chosen and not $guests"
+  fi
 fi
 
 printf '\n== times\n%-12s %6s %6s\n' step clock cpu
