@@ -177,7 +177,7 @@ async fn a_password_that_is_set_during_a_hold_stops_the_held_request() {
     hop.hold();
     let mut visitor = hop.send("GET /", "\r\n").await;
     hop.route(|service| service.basic_auth = Some(Vec::new()));
-    assert_eq!(read_status(&mut visitor).await, "503");
+    assert_eq!(read_status(&mut visitor).await, "401");
 }
 
 #[tokio::test]
