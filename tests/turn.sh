@@ -10,10 +10,11 @@
 # with its first recorded pass. All run at their smallest size and with one fixed seed, so that a change never fails for an old bug.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-export QUORATE_DRAW=1
+# The short tests have the seed 1, and some forms are as small as they are.
+export QUORATE_DRAW=2
 passes=tests/passes.txt
 # A longer test has a turn to itself.
-turn_seconds=240
+turn_seconds=180
 
 fail() { echo "tests/turn.sh: $*" >&2; exit 1; }
 
