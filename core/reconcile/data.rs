@@ -1,10 +1,15 @@
-//! Decides which state folders this node must prepare before an instance may start on them.
+//! Decides which state folders this node must prepare before an instance may start on them, and which of them the guard
+//! has yet to hear of.
 
-use quorate_model::effect::{Effect, PrepareData};
+use quorate_model::data::UNMARKED;
+use quorate_model::effect::{Effect, PrepareData, StopInstance};
+use quorate_model::ids::{SlotId, Token};
 use quorate_model::lease::Lease;
 use quorate_model::observation::NodeReport;
-use quorate_model::units::BootMs;
+use quorate_model::units::{BootMs, Millis};
 use quorate_state::State;
+
+use super::slots::ORPHAN_STOP;
 
 /// The folder preparations that are due. Each requires a live lease and a State at least as new as that lease, so that
 /// a replica that is catching up never repeats an old preparation. No process may be using the folder.
@@ -37,4 +42,27 @@ pub(super) fn data_to_prepare(
         })
     });
     due.map(Effect::PrepareData).collect()
+}
+
+/// The stop that makes the slot of a purged folder known to the guard, so that the folder is erased like any other. A node
+/// that is lost between a preparation and the start has sent its guard neither a start nor a stop.
+pub fn announce_purged_folder(
+    state: &State,
+    own: &NodeReport,
+    slot: &SlotId,
+    generation: Token,
+) -> Option<StopInstance> {
+    let is_due = generation != UNMARKED
+        && state.is_purged(slot, generation)
+        && own.guard.answering
+        && !own.slots.contains_key(slot)
+        && state.covers_slot(slot)
+        && state.claims_on_node(&own.node).all(|(claimed, _)| claimed != slot);
+    is_due.then(|| StopInstance {
+        slot: slot.clone(),
+        token: generation,
+        signal: ORPHAN_STOP.signal,
+        grace: Millis(0),
+        because: "its data are purged".to_owned(),
+    })
 }

@@ -4,7 +4,7 @@ use quorate_model::effect::PowerAction;
 use quorate_model::fencing::FenceMethod;
 use quorate_model::observation::FenceAttemptReport;
 use quorate_state::MigrationPhase::{Copying, RollingBack, Switchover, Verifying};
-use quorate_state::{FencePhase, FenceRecord};
+use quorate_state::{FencePhase, FenceRecord, PurgeRecord};
 
 use super::*;
 
@@ -138,6 +138,19 @@ fn a_folder_stays_while_its_slot_is_claimed_or_runs() {
     assert!(is_deleted(Case::new("").instance(20, exit(ExitKind::Stopped))));
     assert!(!is_deleted(Case::new("").instance(10, exit(ExitKind::Stopped)).claimed()));
     assert!(!is_deleted(Case::new("").instance(10, InstancePhase::Running)));
+}
+
+#[test]
+fn the_guard_hears_of_a_purged_folder_unless_it_knows_the_slot_or_will_get_a_start() {
+    let find_token = |mut case: Case, until: u64| {
+        let purge = PurgeRecord { ordered: Revision(12), until: Some(token(until)) };
+        case.state.purges.insert(slot().service, purge);
+        crate::announce_purged_folder(&case.state, &case.own, &slot(), token(10)).map(|stop| stop.token)
+    };
+    assert_eq!(find_token(Case::new(""), 14), Some(token(10)));
+    assert_eq!(find_token(Case::new(""), 9), None, "the folder belongs to a later service");
+    assert_eq!(find_token(Case::new("").claimed(), 14), None);
+    assert_eq!(find_token(Case::new("").instance(10, exit(ExitKind::Stopped)), 14), None);
 }
 
 #[test]

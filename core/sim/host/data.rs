@@ -11,9 +11,10 @@ use quorate_model::data::{
 use quorate_model::effect::{PrepareData, StopInstance};
 use quorate_model::ids::{InstanceId, OperationId, SlotId};
 use quorate_model::level::FeatureLevel;
-use quorate_model::observation::{NodeData, TransferOutcome};
+use quorate_model::observation::{NodeData, NodeReport, TransferOutcome};
 use quorate_model::standby::NumberReport;
 use quorate_model::units::{BootMs, Millis};
+use quorate_reconcile::announce_purged_folder;
 
 use crate::CoverageEvent;
 use crate::ground_truth::TrueEvent;
@@ -123,6 +124,15 @@ impl SimNode {
     pub(super) fn is_state_current(&self, now: BootMs) -> bool {
         let lease = self.lease_holder.lease();
         lease.is_some_and(|lease| lease.is_live(now) && self.state.revision >= lease.revision)
+    }
+
+    pub(crate) fn announce_purged_folders(&self, host: &mut SimHost, ctx: &mut SimContext, own: &NodeReport) {
+        let stops = host.disk.folders.in_place.iter().filter_map(|(slot, folder)| {
+            announce_purged_folder(&self.state, own, slot, folder.mark.generation)
+        });
+        for stop in Vec::from_iter(stops) {
+            ctx.call_guard(host, GuardCall::Stop(stop));
+        }
     }
 
     /// Erases what has been aside for long enough. Only a State that is as new as a live lease can tell what must stay.

@@ -267,6 +267,7 @@ impl SimNode {
         for effect in effects {
             self.run_effect(host, ctx, effect, now);
         }
+        self.announce_purged_folders(host, ctx, &report);
         self.erase_expired_folders(host, ctx, now);
         self.tend_standbys(host, ctx, now);
         self.tend_copy_counts(host, ctx);

@@ -37,6 +37,7 @@ use quorate_model::data::{DataMark, UNMARKED};
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::{KeptFolder, NodeData};
 use quorate_model::units::{BootMs, Millis, WallMs};
+use quorate_reconcile::announce_purged_folder;
 use quorate_state::State;
 use tokio::time::{Instant, sleep};
 
@@ -69,12 +70,28 @@ pub(crate) async fn tend_deleted_data(context: Arc<NodeContext>) {
     while !*context.wakeups.stopping.borrow() {
         ticker.tick().await;
         look_once(&context).await;
+        announce_purged_folders(&context).await;
         if context.local_work.deleted.inventory.has_folders()
             && measuring.as_ref().is_none_or(|it| it.is_finished())
         {
             let context = context.clone();
             measuring =
                 Some(tokio::task::spawn_blocking(move || super::copy_checks::survey_folders(&context)));
+        }
+    }
+}
+
+/// A stop that fails is sent again after the next scan.
+async fn announce_purged_folders(context: &NodeContext) {
+    let Some(instances) = &context.local_work.instances else { return };
+    let state = context.applied_state();
+    let found = context.local_work.deleted.inventory.list_found().into_iter().map(|folder| folder.report);
+    for folder in found.filter(|it| !it.is_aside && state.is_purged(&it.slot, it.mark.generation)) {
+        let own = context.build_report(&state);
+        if let Some(stop) = announce_purged_folder(&state, &own, &folder.slot, folder.mark.generation)
+            && let Err(error) = instances.stop_instance(stop).await
+        {
+            tracing::debug!(slot = %folder.slot, "the guard has not heard of a purged folder: {error}");
         }
     }
 }
