@@ -9,7 +9,8 @@ use super::{CommandResult, EntryApplier, refused};
 use crate::command::DatabaseChange;
 use crate::event::Severity;
 use crate::{
-    Act, CopyDatabase, DatabaseExchange, DatabaseLoad, DatabaseNeed, DatabaseVersions, Rejection, Reply,
+    Act, CopyDatabase, DatabaseExchange, DatabaseLoad, DatabaseNeed, DatabasePresence, DatabaseVersions,
+    Rejection, Reply,
 };
 
 fn refuse_outdated(slot: &SlotId) -> Rejection {
@@ -108,9 +109,16 @@ impl EntryApplier<'_> {
             self.state.project_databases.update(&project, |record| record.kept = None);
         }
         let Some(version) = version else { return };
-        let is_replaced = version != self.state.current_database_version(slot);
+        let earlier = self.state.current_database_version(slot);
+        let is_replaced = version != earlier;
         let is_first = self.state.data_home(slot).is_none();
+        let owned = self.state.find_owned_database(&slot.service);
+        let was_missing = owned.is_some_and(|(_, record)| record.presence == DatabasePresence::Missing);
         self.finish_exchange(slot, generation, version);
+        // A way back to it would stop the project and then fail. It is not given up, so a survey protects it if it is there.
+        if was_missing && is_replaced {
+            self.update_versions(slot, |record| record.replaced.retain(|it| it.version != earlier));
+        }
         let Some(database) = self.state.find_stack_database(slot).filter(|_| is_replaced) else { return };
         let (stack, server, name) = (slot.service.stack_name(), &database.server, &database.name);
         let keep = Act::KeepData(slot.clone());
@@ -119,6 +127,8 @@ impl EntryApplier<'_> {
                 "{stack} gets its database from the same backup as its files. If {server} had a database {name}, that is put \
                  aside until you run `{keep}`"
             )
+        } else if was_missing {
+            format!("the database {name} of {stack}, which {server} had lost, is restored")
         } else {
             format!(
                 "the database {name} of {stack} is replaced; {server} keeps the earlier one until you run `{keep}`"
