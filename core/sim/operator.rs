@@ -223,7 +223,9 @@ impl SimOperator {
     /// Once all else runs after the heal: deletes the clones that would not end by themselves in time.
     pub(super) fn delete_clones(&mut self, hosts: &[SimHost], ctx: &mut SimContext) {
         let Some(state) = newest_state(hosts, ctx) else { return };
-        for command in crate::sites::clones::list_deletions(state, ctx.now_us) {
+        let is_leader = |host: &&SimHost| host.node.as_ref().is_some_and(|node| node.replica.is_leader());
+        let Some(leader) = hosts.iter().find(is_leader) else { return };
+        for command in crate::sites::clones::list_deletions(state, leader.wall_clock_at(ctx.now_us)) {
             self.add_request(ctx, command, None);
         }
     }

@@ -199,6 +199,9 @@ fn worlds_that_once_broke_an_invariant_stay_clean() {
         (17_179_902_979, "the end of a run that is due when a move is called off"),
         (17_179_903_396, "a copy that is chosen in the entry that answers a restore"),
         (34_359_738_414, "a clone whose host is gone for good"),
+        (34_362_820_444, "a clone whose node is lost between the copy of its data and its start"),
+        (34_362_820_498, "a way back from the restore of a database that its server had lost"),
+        (34_362_820_544, "a clone that expires under a leader whose clock is behind"),
     ];
     for (seed, about) in worlds {
         let outcome = run(seed, &SimOptions { site: u64::is_multiple_of(seed, 2), ..SimOptions::default() });

@@ -7,7 +7,7 @@ use quorate_model::asset::{ConfigBody, Digest};
 use quorate_model::env_file::EnvSyntax;
 use quorate_model::ids::{GroupName, ServiceName};
 use quorate_model::project_clone::{ClonePurpose, WantedCloneData};
-use quorate_model::units::Millis;
+use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::{AssetChange, CloneAction, CloneResult, Command, DataChange};
 use quorate_state::{CloneRequest, CloneStage, ProjectClone, ReleaseFate, State};
 
@@ -141,16 +141,14 @@ pub(super) fn draw_commands(
 }
 
 /// Spares the clones that soon expire, and the proofs, since those have to end by themselves. A proof of which an operator
-/// has stopped a part would wait for a day.
-pub(crate) fn list_deletions(state: &State, now_us: u64) -> Vec<Command> {
+/// has stopped a part would wait for a day. `now` is the leader's time of day, by which clones expire.
+pub(crate) fn list_deletions(state: &State, now: WallMs) -> Vec<Command> {
     let stays = |name: &GroupName, clone: &ProjectClone| match clone.stage {
         CloneStage::Ending => false,
         CloneStage::Open if clone.order.purpose == ClonePurpose::Proof => {
             state.list_clone_services(name).iter().any(|it| it.stopped || it.spec.replicas == 0)
         }
-        CloneStage::Open | CloneStage::Emptying => {
-            clone.expires > true_wall_clock(now_us) + LONGEST_DRAWN_LIFETIME
-        }
+        CloneStage::Open | CloneStage::Emptying => clone.expires > now + LONGEST_DRAWN_LIFETIME,
     };
     let staying = state.project_clones.iter().filter(|(name, clone)| stays(name, clone));
     staying.map(|(name, _)| Command::SteerClone(name.clone(), CloneAction::Delete)).collect()
