@@ -231,7 +231,11 @@ pub(super) async fn request_page(
     // The request passes the front's password by, so it is for those who may change the clone.
     operator_access::check_commands(node_api, &[Command::SteerClone(clone.clone(), CloneAction::Delete)])
         .await?;
-    check_same_clone(&*node_api.read_linearizable(read::READ_TIMEOUT).await?, &clone, made_by)?;
+    let state = node_api.read_linearizable(read::READ_TIMEOUT).await?;
+    check_same_clone(&state, &clone, made_by)?;
+    if !state.project_clones.contains_key(&clone) {
+        return Err(ApiError::not_found(format!("there is no clone {clone}"), ""));
+    }
     let status = node_api.request_clone_page(clone.clone(), PageRequest { service, host, path }).await;
     let status = status
         .map_err(|why| ApiError::failed(format!("no page of {clone} can be requested: {why:#}"), ""))?;

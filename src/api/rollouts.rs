@@ -60,6 +60,9 @@ fn build_data_rollback(
     request: &RollBackServiceRequest,
 ) -> Result<Command, ApiError> {
     let project = state.find_project(name).ok_or_else(|| {
+        if !state.services.contains_key(name) {
+            return ApiError::not_found(format!("there is no project {name}"), "");
+        }
         let whole = state.project_of(name).and_then(|project| state.name_project(project));
         let remedy = whole.map_or_else(
             || format!("roll it back, and restore its data as `quorate state {name}` describes"),

@@ -3,7 +3,7 @@
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor};
 use quorate_model::access::Role;
 use quorate_proto::calls::{Call, act_of_call};
-use quorate_state::command::RolloutAction;
+use quorate_state::command::{DatabaseAction, RolloutAction};
 use quorate_state::plan_report::JointLoss;
 use quorate_trends::Trends;
 use quorate_view::Outlook;
@@ -231,6 +231,9 @@ fn request_field_schema(schemas: &mut SchemaGenerator, field: &FieldDescriptor) 
         "role" => json!({"enum": Role::ALL.map(|(name, _)| name)}),
         "action" if field.parent_message().name() == "ChooseDataRequest" => {
             json!({"enum": crate::data::ACTIONS})
+        }
+        "action" if field.parent_message().name() == "SteerDatabaseRequest" => {
+            json!({"enum": DatabaseAction::ALL.map(DatabaseAction::name)})
         }
         "action" => json!({"enum": RolloutAction::ALL.map(|action| action.name())}),
         _ if field.kind() == Kind::Bytes => json!({"type": "string"}),
