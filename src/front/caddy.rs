@@ -59,9 +59,12 @@ impl CaddyVersion {
 }
 
 /// Two Caddys of one account would share a port without an error, and each would get half of the requests.
-pub(crate) async fn check_ports(ports: [u16; 2]) -> anyhow::Result<()> {
+///
+/// Inherited ports have visitors waiting, so only a unit that runs already is a reason to refuse them.
+pub(crate) async fn check_ports(ports: [u16; 2], are_inherited: bool) -> anyhow::Result<()> {
     if ports.contains(&80) && Path::new("/run/systemd/system").is_dir() {
-        for question in ["is-active", "is-enabled"] {
+        let questions: &[&str] = if are_inherited { &["is-active"] } else { &["is-active", "is-enabled"] };
+        for question in questions.iter().copied() {
             let call = ProgramCall::new("systemctl").args(["-q", question, "caddy"]);
             if run_program(call, CALL_LIMIT).await.is_ok_and(|output| output.status.success()) {
                 bail!(
@@ -69,6 +72,9 @@ pub(crate) async fn check_ports(ports: [u16; 2]) -> anyhow::Result<()> {
                 );
             }
         }
+    }
+    if are_inherited {
+        return Ok(());
     }
     for port in ports {
         if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))

@@ -47,9 +47,7 @@ pub(crate) async fn serve_visitors(
     let http_port = find_port(HTTP_PORT)?;
     let https_port = find_port(HTTPS_PORT)?;
     let ports = [http_port, https_port];
-    if !instance.inherits_ports {
-        check_ports(ports).await?;
-    }
+    check_ports(ports, instance.inherits_ports).await?;
     std::fs::remove_dir_all(RUN_FOLDER).ok();
     std::fs::create_dir(RUN_FOLDER).context("cannot create the folder for the sockets")?;
     let loader = CaddyLoader::new(CaddyWiring {
