@@ -63,6 +63,10 @@ impl ServiceSpec {
             ..Self::new(name, workload)
         };
         spec.origin.one_off_of = Some(self.name.clone());
+        if self.is_of_clone() {
+            // The seal admits nothing that would outrank production.
+            spec.priority = self.priority;
+        }
         spec.labels.retain(|key, _| key == EMPTY_LABEL);
         match (self.stack_owner(), node) {
             (Some(owner), _) => {

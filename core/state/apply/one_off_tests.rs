@@ -89,3 +89,14 @@ fn a_process_an_unknown_release_and_data_outside_a_stack_get_no_one_off_containe
         cluster.refused(command);
     }
 }
+
+#[test]
+fn a_one_off_container_of_a_clone_can_be_sealed() {
+    let text =
+        "name: copy-web\ngroup: copy\nexecutor: docker\npriority: low\nspec: {image: 'web:1', network: none}";
+    let mut source = parse_service(text, &SpecDefaults::default()).unwrap();
+    source.origin.clone_of = Some("shop".parse().unwrap());
+    assert_eq!(source.find_seal_gap(), None);
+    let one_off = source.build_one_off(service("copy-web.exec-1"), None).unwrap();
+    assert_eq!(one_off.find_seal_gap(), None);
+}

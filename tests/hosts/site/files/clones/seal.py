@@ -124,6 +124,14 @@ def check_mounts(bed: Bed) -> None:
     bed.expect(written and not shared, f"the clone writes to {written}, and shares {shared}")
 
 
+def check_console(bed: Bed) -> None:
+    bed.demand("quorate settings set exec.allow=admin")
+    line = f"timeout 5 wget -qO- http://{OUTSIDE}:{HOOK_PORT}/clone--console--; echo in $QUORATE_CLONE"
+    said = bed.demand(f"quorate exec {CLONE}-web --new -- sh -c '{line}' </dev/null").text
+    leaks = list_leaks(bed.find_container("web"))
+    bed.expect(f"in {CLONE}" in said and not leaks, f"a one-off container has said {said!r}, and this has arrived: {leaks[:5]}")
+
+
 def check_refusals(bed: Bed) -> None:
     def read() -> list[tuple[str, int | None, int]]:
         refused = [(it["target"], it.get("port"), it["count"]) for it in bed.read_clones()[CLONE].get("refused", [])]
@@ -262,6 +270,7 @@ def run(bed: Bed) -> None:
     checks: list[Callable[[], object]] = [
         lambda: check_seal(bed, "at first"),
         lambda: check_mounts(bed),
+        lambda: check_console(bed),
         lambda: check_refusals(bed),
         lambda: check_password(bed, read_login(made.text)),
         lambda: disturb(bed, "after ufw reload", lambda: type_on(1, "ufw reload")),
