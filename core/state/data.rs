@@ -211,7 +211,14 @@ impl State {
             && generation.epoch < self.cluster.epoch
             && self.services.get(&slot.service).is_some_and(|service| service.spec.state.dir.is_some())
             && !self.is_purged(slot, generation)
+            && !self.is_cloned_since_recovery(slot)
             && self.data.get(slot).is_none_or(is_newer)
+    }
+
+    /// Whatever a node has of such a slot from before the recovery belongs to a forgotten clone of the same name.
+    fn is_cloned_since_recovery(&self, slot: &SlotId) -> bool {
+        let made = self.find_clone_of(&slot.service).map(|(_, clone)| clone.since);
+        made.zip(self.cluster.recovery.as_ref()).is_some_and(|(made, recovery)| made > recovery.begun)
     }
 
     /// Did this generation begin in the part of the log that the last recovery has lost? Nothing tells then which other
@@ -227,6 +234,7 @@ impl State {
         let Some(data) = self.data.get(slot) else { return false };
         self.level >= FeatureLevel::V0_13
             && self.is_from_lost_log(generation)
+            && !self.is_cloned_since_recovery(slot)
             && generation > data.abandoned
             && data.home.as_ref().is_some_and(|home| home.generation.epoch == self.cluster.epoch)
             && data.displaced.iter().all(|left| left.home.generation != generation)
