@@ -88,7 +88,15 @@ impl EntryApplier<'_> {
             };
             if let Some(arriving) = arriving.filter(|arriving| steps.is_used() || !arriving.is_empty()) {
                 let is_failover = home.is_some() && pending.chosen_by.is_none();
-                let parts = state.list_replaced_parts(slot, &source, &state.list_restored_volumes(slot));
+                let mut parts = state.list_replaced_parts(slot, &source, &state.list_restored_volumes(slot));
+                // The news that a backup has a database may have been lost, but the node has loaded what it found.
+                let live = state.choose_live_version(slot, pending.generation, None);
+                if matches!(source, StepSource::Backup(_))
+                    && live.is_some_and(|version| version != state.current_database_version(slot))
+                    && let Some(parts) = &mut parts
+                {
+                    parts.insert(name_database_part());
+                }
                 self.replace_marks(slot, pending.generation, arriving, parts.as_ref(), !is_failover);
                 let now = self.state.steps_on(slot);
                 lost.extend(now.list_lacking(&now.current_history()).into_iter().filter(|_| is_failover));
