@@ -194,6 +194,11 @@ fn worlds_that_once_broke_an_invariant_stay_clean() {
     let worlds = [
         (17_179_900_382, "a restore to before a step that was changed alone"),
         (17_179_901_060, "a replaced database, and a node whose clock is behind"),
+        (34_362_830_002, "an advised fence of a host that is then to be brought back"),
+        (34_362_830_660, "a recovery that forgets the newest of two rollbacks with data"),
+        (34_362_830_934, "a clone under the name of one that a recovery has forgotten"),
+        (34_362_831_068, "a job that waits for a release without room"),
+        (34_362_831_128, "the restore of a backup whose database the cluster has not heard of"),
         (17_179_901_231, "an older copy while the displaced data are on a replaced disk"),
         (17_179_901_009, "a node that replays an old recovery"),
         (17_179_902_979, "the end of a run that is due when a move is called off"),

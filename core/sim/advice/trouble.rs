@@ -5,7 +5,7 @@ use quorate_model::ids::Revision;
 use quorate_model::project_database::DatabaseVersion;
 use quorate_state::command::{JobAction, Proposal};
 use quorate_state::plan_report::Subject;
-use quorate_state::{Act, Rejection, Reply, SlotData, State};
+use quorate_state::{Act, FencePhase, OperationKind, Rejection, Reply, SlotData, State};
 
 use super::reading::{PieceOfAdvice, Reading, read_refusal};
 use crate::operator::newest_state;
@@ -72,6 +72,10 @@ impl FollowedAdvice {
             reading.pieces.iter().any(|piece| piece.act == *act) && find_data(act, world) == self.data;
         let is_overdue = world.ctx.now_us >= self.since_us + PATIENCE_US;
         let is_unanswered = self.request.is_some() && answer.is_none() && !is_overdue;
+        // An operator who has ordered a fence sees its attempt through, and does not start the host under it.
+        if !is_overdue && reading.state.as_ref().is_some_and(|state| is_fence_under_way(act, state)) {
+            return Progress::Awaited;
+        }
         let complaint = match &reading.state {
             _ if is_attempt && matches!(result, Some(Ok(reply)) if *reply != Reply::Unchanged) => {
                 return Progress::LedOn;
@@ -104,6 +108,14 @@ impl FollowedAdvice {
         applied.answers.first().map(|answer| &answer.result)
             == request.answer.as_ref().map(|answer| &answer.result)
     }
+}
+
+fn is_fence_under_way(act: &Act, state: &State) -> bool {
+    let Act::Fence(node) = act else { return false };
+    state.operations.values().any(|operation| {
+        matches!(&operation.kind, OperationKind::Fence(fence)
+            if fence.node == *node && matches!(fence.phase, FencePhase::Requested | FencePhase::Running))
+    })
 }
 
 fn find_data(act: &Act, world: &SimWorld) -> Option<AdvisedData> {

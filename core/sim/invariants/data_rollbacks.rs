@@ -142,6 +142,10 @@ impl DataRollbackChecker {
         });
         for (project, record) in after.data_rollbacks.iter() {
             let Some(rollback) = self.judged.get_mut(project) else { continue };
+            // A node that a recovery has set back shows the record of an earlier rollback again.
+            if before.data_rollbacks.get(project) == Some(record) {
+                continue;
+            }
             rollback.is_done = record.stage == DataRollbackStage::Done;
             if record.stage != DataRollbackStage::Dropped {
                 continue;

@@ -6,6 +6,7 @@
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
+use quorate_model::named::Names;
 use quorate_model::spec::RestartWhen;
 use quorate_state::event::Event;
 use quorate_state::plan_report::{Refusal, Subject, WaitCause};
@@ -369,7 +370,8 @@ fn count_processes(slot: &SlotId, hosts: &[SimHost]) -> usize {
     hosts.iter().flat_map(|host| &host.processes).filter(|process| &process.slot == slot).count()
 }
 
-/// The operator pauses a job once its schedule has caught up. Its runs then end, unless one finds no room.
+/// The operator pauses a job once its schedule has caught up. Its runs then end, unless one finds no room, or waits
+/// for a release that finds none.
 fn check_jobs(state: &State, leader: &SimNode, hosts: &[SimHost], ctx: &SimContext) -> Result<(), String> {
     if let Some((name, job)) =
         state.jobs.iter().find(|(name, job)| job.paused_by.is_none() && state.find_clone_of(name).is_none())
@@ -379,10 +381,15 @@ fn check_jobs(state: &State, leader: &SimNode, hosts: &[SimHost], ctx: &SimConte
     let lacks_room = state.jobs.keys().flat_map(|job| state.slots.range(slot_range(job))).any(|(slot, _)| {
         has_no_room(state, leader, hosts, slot) || database_liveness::lacks_server(state, &slot.service, ctx)
     });
+    let awaits_release_without_room = |job: &ServiceName| {
+        let mut members = state.project_of(job).into_iter().flat_map(|project| state.list_project(project));
+        state.awaits_release_turn(job)
+            && members.any(|spec| has_no_room(state, leader, hosts, &spec.name.first_slot()))
+    };
     state
         .open_runs
         .iter()
-        .find(|(key, _)| state.find_clone_of(&key.job).is_none())
+        .find(|(key, _)| state.find_clone_of(&key.job).is_none() && !awaits_release_without_room(&key.job))
         .filter(|_| !lacks_room)
         .map_or(Ok(()), |(key, run)| Err(format!("{key} has not ended: {run:?}")))
 }
