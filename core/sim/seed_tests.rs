@@ -199,6 +199,7 @@ fn worlds_that_once_broke_an_invariant_stay_clean() {
         (34_362_830_934, "a clone under the name of one that a recovery has forgotten"),
         (34_362_831_068, "a job that waits for a release without room"),
         (34_362_831_128, "the restore of a backup whose database the cluster has not heard of"),
+        (34_362_831_286, "the advice for a clone that has not got its data"),
         (17_179_901_231, "an older copy while the displaced data are on a replaced disk"),
         (17_179_901_009, "a node that replays an old recovery"),
         (17_179_902_979, "the end of a run that is due when a move is called off"),

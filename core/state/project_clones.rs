@@ -142,6 +142,20 @@ impl State {
         ))
     }
 
+    /// Refuses to choose data for a clone that has yet to get those of its original, since its node would ignore the choice.
+    pub(crate) fn check_clone_has_data(&self, slot: &SlotId) -> Result<(), Rejection> {
+        let Some((name, clone)) = self.find_clone_of(&slot.service) else { return Ok(()) };
+        let is_stack = self.find_stack_spec(&slot.service).is_some();
+        if clone.order.data == CloneData::Nothing || !is_stack || self.data_home(slot).is_some() {
+            return Ok(());
+        }
+        let original = &clone.order.original;
+        Err(refused(
+            format!("{name} is a clone, and starts only with the data of {original}"),
+            format!("to make it anew, run `quorate deploy --name {name} --data-from {original} --refresh`"),
+        ))
+    }
+
     /// Returns the command that makes the clone, or deploys another release to it.
     pub fn plan_clone(&self, request: &CloneRequest, now: WallMs) -> Result<Command, Rejection> {
         let CloneRequest { name, original, .. } = request;

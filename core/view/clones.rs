@@ -136,7 +136,8 @@ pub(crate) fn add_clone(view: &ClusterView, clone: &CloneView, why: &mut Explana
         why.verdict = format!("{name} cannot start, because it has no data");
         let condition = format!("you run `quorate deploy --name {name} --data-from {original} --refresh`");
         let what = format!("{name} is made anew");
-        why.next.insert(0, NextStepView { what, when_ms: None, condition: Some(condition.into()) });
+        // No choice of data gets past the failure.
+        why.next = vec![NextStepView { what, when_ms: None, condition: Some(condition.into()) }];
     }
     let when_ms = Some(clone.expires.duration_since(view.at).0);
     why.next.push(NextStepView { what: format!("{name} is erased with its data"), when_ms, condition: None });

@@ -141,7 +141,10 @@ impl EntryApplier<'_> {
                 self.choose_data(slot, Some((node.clone(), *generation)), None)
             }
             DataChange::LeaveGoneHost(step) => self.leave_gone_host(slot, step),
-            DataChange::StartEmpty => self.choose_data(slot, None, None),
+            DataChange::StartEmpty => {
+                self.state.check_clone_has_data(slot)?;
+                self.choose_data(slot, None, None)
+            }
             DataChange::RestoreStack { wanted, if_latest, scope } => {
                 self.restore_stack(slot, *wanted, *if_latest, scope)
             }

@@ -9,7 +9,7 @@ use quorate_model::project_clone::findings::CloneFindings;
 use quorate_model::project_clone::rehearsal::Rehearsal;
 use quorate_model::project_clone::{ClonePurpose, Proof};
 use quorate_model::spec::parse_services;
-use quorate_state::command::{AssetChange, CloneAction, CloneResult};
+use quorate_state::command::{AssetChange, CloneAction, CloneResult, DataChange};
 use quorate_state::{CloneRequest, Release, ReleaseFate, ReleaseMember};
 
 use super::data::recording_cluster;
@@ -102,6 +102,18 @@ fn a_clone_in_trouble_leaves_the_health_of_the_cluster_as_it_was() {
     assert!(view.problem_log.find_outage(&slot("shop-pr12-web/0").service).is_none());
     assert_eq!(view.list_data(), before.list_data());
     assert!(why_text(&view, "shop-pr12").contains("has not got its data: no room"));
+}
+
+#[test]
+fn a_clone_that_lacks_the_data_of_its_original_takes_no_empty_start() {
+    let mut s = run_shop();
+    make_clone(&mut s, "shop-pr12", ClonePurpose::Copy);
+    let command = Command::ChangeData(slot("shop-pr12.stack/0"), DataChange::StartEmpty);
+    let actor = Actor::Operator { name: "alice".to_owned(), from: "cli@n1".to_owned() };
+    let proposal = Proposal { request_id: None, actor, proposed_at: AT, expected_revision: None, command };
+    let answer = s.state.apply(Revision(s.state.revision.0 + 1), &[proposal]).answers.remove(0);
+    let refusal = format!("{:?}", answer.result.unwrap_err());
+    assert!(refusal.contains("--data-from shop --refresh"), "{refusal}");
 }
 
 #[test]
