@@ -287,7 +287,14 @@ fn add_open_questions(view: &ClusterView, problems: &mut Vec<Problem>) {
                 describe_stuck_operation(*operation, format!("The drain of {node} cannot finish"))
             }
             Question::FailedRollout { service } => {
-                let cause = format!("The new version of {service} has failed");
+                // The record of incidents keeps the first cause that it sees.
+                let rollout = view.services.get(service).and_then(|it| it.rollout.as_ref());
+                let failure = rollout
+                    .filter(|it| it.operation.is_some())
+                    .and_then(|it| it.rollback.as_ref()?.own_failure());
+                let rollback =
+                    failure.map(|why| format!(", and is being rolled back: {why}")).unwrap_or_default();
+                let cause = format!("The new version of {service} has failed{rollback}");
                 Problem::of_service(service, ProblemKind::FailedDeploy, cause)
             }
             _ => continue,
