@@ -119,9 +119,6 @@ case "${1:-}" in
     arch=arm64 test=under_emulator
     namespaces+=(--user --map-root-user)
     has_arm64 || install_arm64
-    RUSTC=/usr/bin/rustc CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS="--sysroot $(tests/parts/arm64.sh)"
-    # Another compiler would make Cargo build the macros in the usual folder again.
-    export RUSTC CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-target}/debian
     ;;
   *) fail "name static or arm64" ;;
 esac

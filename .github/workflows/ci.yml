@@ -15,7 +15,7 @@ permissions:
 
 env:
   # The rust-version of Cargo.toml, with which the format and the lints are checked.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   # The tests that need root or Debian 12's packages are skipped here, and named. `.ci/run full` has them all.

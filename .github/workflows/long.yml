@@ -13,7 +13,7 @@ concurrency: long-tests
 
 env:
   # The same as in ci.yml.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   full:

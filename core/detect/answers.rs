@@ -188,7 +188,7 @@ mod tests {
         let mut route = entrance(kind, 443);
         let mut log = AnswerLog::default();
         let mut probe = |route: &Entrance, trust, is_front_restarted: bool| {
-            let fronts = Some((route.node.clone(), Token::default())).filter(|_| !is_front_restarted);
+            let fronts = (!is_front_restarted).then(|| (route.node.clone(), Token::default()));
             log.set_fronts(fronts.into_iter().collect());
             log.begin_round(vec![route.clone()], BootMs(1));
             log.record_trust(route, trust, BootMs(1));

@@ -242,9 +242,9 @@ mod tests {
             0_u64,
             "1",
         );
-        let bytes = postcard::to_stdvec(&stored).unwrap();
+        let bytes = postcard::to_vec(&stored).unwrap();
         let Stored(facts): Stored<NodeFacts> = postcard::from_bytes(&bytes).unwrap();
-        assert_eq!(postcard::to_stdvec(&Stored(&facts)).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&Stored(&facts)).unwrap(), bytes);
         facts
     }
 

@@ -30,8 +30,8 @@ mod tests {
         for (margin, number) in
             [(KillMargin::Within(Millis(200)), 200), (KillMargin::DeadlinesLifted, u64::MAX)]
         {
-            let bytes = postcard::to_stdvec(&Millis(number)).unwrap();
-            assert_eq!(postcard::to_stdvec(&Stored(&margin)).unwrap(), bytes);
+            let bytes = postcard::to_vec(&Millis(number)).unwrap();
+            assert_eq!(postcard::to_vec(&Stored(&margin)).unwrap(), bytes);
             assert_eq!(postcard::from_bytes::<Stored<KillMargin>>(&bytes).unwrap().0, margin);
         }
     }

@@ -20,7 +20,7 @@ pub struct FileSources(Vec<Option<(u64, Option<String>)>>);
 impl FileSources {
     /// Identifies these sources in reports. It reveals nothing about a secret, which is always a stored version.
     pub fn digest(&self) -> u64 {
-        postcard::to_stdvec(self).map_or(0, |bytes| xxhash_rust::xxh3::xxh3_64(&bytes))
+        postcard::to_vec(self).map_or(0, |bytes| xxhash_rust::xxh3::xxh3_64(&bytes))
     }
 }
 

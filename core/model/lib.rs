@@ -20,6 +20,7 @@ pub mod disk;
 pub mod document;
 pub mod effect;
 pub mod emptied;
+pub mod encoding;
 pub mod env_file;
 pub mod event_kinds;
 pub mod evidence;

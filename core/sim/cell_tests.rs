@@ -49,7 +49,7 @@ fn the_updates_of_a_stream_make_each_part_and_a_cell_s_state_is_stored_whole() {
             ..PartScope::default()
         };
         let part = PartSource::new(Arc::new(node.state.clone())).cut_part(name, &Arc::new(scope));
-        let bytes = postcard::to_allocvec(&PartUpdate::between(&sent, &part)).unwrap();
+        let bytes = postcard::to_vec(&PartUpdate::between(&sent, &part)).unwrap();
         postcard::from_bytes::<PartUpdate>(&bytes).unwrap().apply_to(&mut received);
         assert_eq!(received, part);
         sent = part;

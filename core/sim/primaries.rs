@@ -69,7 +69,8 @@ pub(super) fn draw_command(state: &State, hosts: &[SimHost], ctx: &mut SimContex
     let service = state.services.get(state.primaries.keys().next()?)?;
     let name = service.spec.name.clone();
     let random = &mut ctx.random;
-    let to = Some(hosts[random.draw_index(hosts.len())].name.clone()).filter(|_| random.has_chance(50));
+    let host = &hosts[random.draw_index(hosts.len())];
+    let to = random.has_chance(50).then(|| host.name.clone());
     Some(match random.draw_below(20) {
         drawn @ 0..7 => Command::ChangePrimary(
             name,

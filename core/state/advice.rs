@@ -220,8 +220,8 @@ mod tests {
         let act = Act::Unhold("db".parse().unwrap());
         let advice = advise!("first: {unhold}", unhold = act.clone());
         assert_eq!(advice.list_acts(), [act]);
-        let bytes = postcard::to_allocvec(&advice).unwrap();
-        assert_eq!(bytes, postcard::to_allocvec("first: quorate unhold db").unwrap());
+        let bytes = postcard::to_vec(&advice).unwrap();
+        assert_eq!(bytes, postcard::to_vec("first: quorate unhold db").unwrap());
         assert_eq!(postcard::from_bytes::<Advice>(&bytes).unwrap(), advice);
     }
 }

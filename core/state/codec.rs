@@ -1,6 +1,7 @@
 //! The stored form of everything in the log, in snapshots and on the wire between nodes: one byte for the format, then
 //! the value. Reads every format that a release ever wrote.
 
+use quorate_model::encoding::{append_encoded, describe_damage};
 use quorate_model::level::FeatureLevel;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -39,7 +40,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 
 fn encode_with_format<T: Serialize>(format: u8, value: &T) -> Vec<u8> {
     // Encoding plain data into memory cannot fail; should it ever, the empty value is refused by every reader.
-    postcard::to_extend(value, vec![format]).unwrap_or_default()
+    append_encoded(vec![format], value).unwrap_or_default()
 }
 
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
@@ -54,7 +55,7 @@ fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(u8, T, &[u8]), Cod
         return Err(CodecError::Format(format));
     }
     let (value, left) = postcard::take_from_bytes(rest)
-        .map_err(|error| CodecError::Damaged { format, why: error.to_string() })?;
+        .map_err(|error| CodecError::Damaged { format, why: describe_damage(&error).to_owned() })?;
     Ok((format, value, left))
 }
 
@@ -92,7 +93,7 @@ pub fn encode_state(state: &State) -> Vec<u8> {
     SECTIONS.iter().filter(|section| (section.is_written)(state)).fold(first_fields, |bytes, section| {
         // Each section has its tag and its length, so that it can be read on its own.
         (section.encode)(state)
-            .and_then(|body| postcard::to_extend(&(section.tag, body), bytes))
+            .and_then(|body| append_encoded(bytes, &(section.tag, body)))
             .unwrap_or_default()
     })
 }
@@ -102,7 +103,7 @@ pub fn decode_state(bytes: &[u8]) -> Result<State, CodecError> {
     if format == FIRST_FORMAT {
         return if left.is_empty() { Ok(state) } else { Err(trailing_bytes_error(format, left)) };
     }
-    let damaged = |error: postcard::Error| CodecError::Damaged { format, why: error.to_string() };
+    let damaged = |error| CodecError::Damaged { format, why: describe_damage(&error).to_owned() };
     while !left.is_empty() {
         let ((tag, body), rest): ((u32, Vec<u8>), _) = postcard::take_from_bytes(left).map_err(damaged)?;
         let unknown = || CodecError::Damaged { format, why: format!("section {tag} is not known") };

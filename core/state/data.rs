@@ -178,8 +178,7 @@ impl State {
         if migration.phase == MigrationPhase::RollingBack {
             migration.target.as_ref().filter(|_| migration.passes >= PASS_BACK)
         } else {
-            Some(&migration.source)
-                .filter(|_| migration.passes >= PASS_STOPPED || migration.has_left_source())
+            (migration.passes >= PASS_STOPPED || migration.has_left_source()).then_some(&migration.source)
         }
     }
 

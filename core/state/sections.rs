@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use quorate_model::data::MaxLoss;
+use quorate_model::encoding::{ReadError, WriteError};
 use quorate_model::level::FeatureLevel;
 use quorate_model::patience::IsolationDefault;
 use quorate_model::spec::OnFailure;
@@ -22,8 +23,8 @@ pub(crate) struct Section {
     /// Identifies the section in a snapshot. A tag is never reused.
     pub(crate) tag: u32,
     pub(crate) is_written: fn(&State) -> bool,
-    pub(crate) encode: fn(&State) -> postcard::Result<Vec<u8>>,
-    pub(crate) decode: fn(&mut State, &[u8]) -> postcard::Result<()>,
+    pub(crate) encode: fn(&State) -> Result<Vec<u8>, WriteError>,
+    pub(crate) decode: fn(&mut State, &[u8]) -> Result<(), ReadError>,
     hash: fn(&State) -> u64,
 }
 
@@ -56,7 +57,7 @@ macro_rules! sections {
                 Written::From(level) => state.level >= level,
                 Written::IfUsed => state.level > FeatureLevel::FIRST && state.$field.is_used(),
             },
-            encode: |state| postcard::to_stdvec(&state.$field),
+            encode: |state| postcard::to_vec(&state.$field),
             decode: |state, bytes| postcard::from_bytes(bytes).map(|value| state.$field = value),
             hash: |state| state.$field.section_hash(),
         }),*];

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use quorate_model::encoding::append_encoded;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -43,7 +44,7 @@ pub(super) fn hash_of<T: Serialize>(value: &T) -> u64 {
         return xxh3_64(bytes);
     }
     // Encoding plain data into memory cannot fail; if it ever does, the same 0 is seen on every node.
-    postcard::to_extend(value, Vec::with_capacity(USUAL_RECORD_BYTES * 4)).map_or(0, |bytes| xxh3_64(&bytes))
+    append_encoded(Vec::with_capacity(USUAL_RECORD_BYTES * 4), value).map_or(0, |bytes| xxh3_64(&bytes))
 }
 
 impl<K: Ord + Clone + Serialize, V: Clone + Serialize> RecordTable<K, V> {
@@ -237,7 +238,7 @@ mod tests {
         assert_ne!(one.hash(), two.hash());
         two.remove(&3);
         assert_eq!(one.hash(), two.hash());
-        let bytes = postcard::to_stdvec(&one).unwrap();
+        let bytes = postcard::to_vec(&one).unwrap();
         let back: RecordTable<u32, String> = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(back, two);
     }

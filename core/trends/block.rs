@@ -114,7 +114,7 @@ impl TrendBlock {
     pub(crate) fn assemble(mut head: TrendBlockHead, sections: &[Vec<u8>; 4]) -> Self {
         head.sections = sections.each_ref().map(|section| (section.len() as u32, xxh3_64(section)));
         // Postcard cannot fail on plain data.
-        let mut body = postcard::to_stdvec(&(FORMAT, &head)).unwrap_or_default();
+        let mut body = postcard::to_vec(&(FORMAT, &head)).unwrap_or_default();
         body.resize(HEAD_BYTES - 8, 0);
         let mut bytes = xxh3_64(&body).to_le_bytes().to_vec();
         bytes.extend_from_slice(&body);

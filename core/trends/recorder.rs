@@ -225,7 +225,7 @@ impl OpenTrendSeries {
                 .collect(),
         };
         // Postcard cannot fail on plain data.
-        postcard::to_stdvec(&section).unwrap_or_default()
+        postcard::to_vec(&section).unwrap_or_default()
     }
 }
 

@@ -173,7 +173,7 @@ pub(crate) struct ExchangedEvent {
 
 /// postcard fails only for sequences of unknown length, and there are none here.
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).unwrap_or_default()
+    postcard::to_vec(value).unwrap_or_default()
 }
 
 pub(crate) fn measure(value: &impl Serialize) -> usize {

@@ -139,7 +139,7 @@ fn measure_size(nodes: usize, per_node: usize, has_relations: bool) -> anyhow::R
         }),
         heartbeat_ms: measure_heartbeat(&mut cluster),
         reconcile_ms: measure_reconcile(&cluster),
-        report_bytes: postcard::to_stdvec(&Stored(&report_of(&cluster.state, &node_name(0))))?.len(),
+        report_bytes: postcard::to_vec(&Stored(&report_of(&cluster.state, &node_name(0))))?.len(),
         changed_service_ms: measure_scaling(&mut cluster)?,
         lost_node_ms: measure_loss(&mut cluster, nodes)?,
         first_view_ms,

@@ -1,8 +1,8 @@
 //! Checks a certificate and its key before they are stored. A server cannot do that when it starts: by then its
 //! predecessor has stopped, and a certificate that has expired since its rollout must not prevent a restart.
 
+use quorate_host::host_tls::crypto_provider;
 use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
@@ -43,7 +43,7 @@ pub(super) fn find_bundle_fault(content: &[u8]) -> Option<BundleFault> {
         ([], [_]) | ([_, ..], []) => return Some(BundleFault::Incomplete),
         _ => return None,
     };
-    let pair = CertifiedKey::from_der(chain.clone(), key.clone_key(), &ring::default_provider());
+    let pair = CertifiedKey::from_der(chain.clone(), key.clone_key(), &crypto_provider());
     if let Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) = pair {
         return Some(BundleFault::WrongKey);
     }

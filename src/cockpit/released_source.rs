@@ -122,7 +122,7 @@ pub async fn fetch_released_source(
 ) -> Result<ReleasedSource, ApiError> {
     let list = store.fetch_releases(project).await?;
     let release = list.candidate.as_ref().map_or(list.current, |candidate| candidate.number);
-    let sources = fetch_sources(store, project, Some(release).filter(|_| wanted_version.is_none())).await?;
+    let sources = fetch_sources(store, project, wanted_version.is_none().then_some(release)).await?;
     let unreadable = |why: String| ApiError::failed(format!("in the variables of {project}, {why}"), "");
     let deployed = recall_source(release, &list.items, &sources).map_err(unreadable)?;
     let (version, source) =

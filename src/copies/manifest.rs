@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bytes::Bytes;
+use quorate_model::encoding::append_encoded;
 use quorate_model::ids::BootId;
 use quorate_transport::message::{decode_message, encode_message};
 use serde::de::DeserializeOwned;
@@ -139,7 +140,7 @@ fn write_rows(index: &CopyIndex, mut part: Vec<u8>, write: &mut PartSink<'_>) ->
                     }
                 },
             };
-            postcard::to_io(&TreeRow { folder, name: encode_name(name), content }, &mut part)?;
+            part = append_encoded(part, &TreeRow { folder, name: encode_name(name), content })?;
             rows += 1;
             if part.len() >= PART_BYTES / 2 {
                 part.chunks(PART_BYTES).try_for_each(&mut *write)?;
@@ -158,7 +159,7 @@ pub fn join_manifest(whole: Bytes, patches: &[Bytes]) -> Bytes {
     if patches.is_empty() || whole.is_empty() {
         return whole;
     }
-    let Ok(mut joined) = postcard::to_io(patches, vec![JOINED]) else { return Bytes::new() };
+    let Ok(mut joined) = append_encoded(vec![JOINED], patches) else { return Bytes::new() };
     joined.extend_from_slice(&whole);
     joined.into()
 }

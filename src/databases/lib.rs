@@ -107,7 +107,8 @@ fn keep_answering(member: &DatabaseMember, database: &dyn Database) -> anyhow::R
         if !outcome.as_ref().is_ok_and(|answer| answer.condition.stage.is_none()) {
             break;
         }
-        report_outcome(member, database, outcome)?;
+        // An answer without trouble has no exit code to pass on.
+        let _ = report_outcome(member, database, outcome)?;
         std::thread::sleep(Duration::from_millis(STATUS_PAUSE.0));
         parent::check_disk(member)?;
         outcome = check();

@@ -227,8 +227,8 @@ fn append_text(folder: &Path, text: &str) -> io::Result<()> {
     }
     let mut part = OpenOptions::new().read(true).append(true).create(true).open(path_of(start))?;
     // A full disk or a power cut may have left half a line.
-    let mut last = [b'\n'];
-    if length > 0 && part.read_exact_at(&mut last, length - 1).is_ok() && last != [b'\n'] {
+    let mut last = *b"\n";
+    if length > 0 && part.read_exact_at(&mut last, length - 1).is_ok() && last != *b"\n" {
         part.write_all(b"\n")?;
     }
     part.write_all(text.as_bytes())

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, bail};
 use quorate_host::ports::{CgroupPlacement, EngineRunEnd, ExecutorError, RunId};
 use quorate_model::effect::{StartInstance, StopInstance};
+use quorate_model::encoding::describe_damage;
 use quorate_model::guard::KillMargin;
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::{ExecutorFact, SlotReport, Unavailable};
@@ -251,7 +252,7 @@ pub fn frame_body(body: &[u8]) -> Vec<u8> {
 }
 
 pub fn encode_frame<T: Serialize>(message: &T) -> anyhow::Result<Vec<u8>> {
-    let body = postcard::to_stdvec(message).context("cannot encode a message")?;
+    let body = postcard::to_vec(message).context("cannot encode a message")?;
     if body.len() > MAX_FRAME {
         bail!("a message of {} bytes is longer than the {MAX_FRAME} a frame may have", body.len());
     }
@@ -259,7 +260,9 @@ pub fn encode_frame<T: Serialize>(message: &T) -> anyhow::Result<Vec<u8>> {
 }
 
 pub fn decode_body<T: DeserializeOwned>(body: &[u8]) -> anyhow::Result<T> {
-    postcard::from_bytes(body).context("cannot read a message of the other end")
+    postcard::from_bytes(body)
+        .map_err(|error| anyhow::anyhow!(describe_damage(&error)))
+        .context("cannot read a message of the other end")
 }
 
 /// Takes the first whole frame's body off `buffer`, if there is one.

@@ -14,6 +14,7 @@ use quorate_host::file_modes::{OWNER_ONLY, open_private};
 use quorate_host::layout::{parse_slot_dir_name, slot_dir_name};
 use quorate_host::ports::CgroupPlacement;
 use quorate_model::effect::{Isolation, StartInstance};
+use quorate_model::encoding::describe_damage;
 use quorate_model::guard::{KillMargin, kill_deadline};
 use quorate_model::ids::{BootId, InstanceId, NodeId, OperationId, SlotId, Token};
 use quorate_model::observation::{ExitKind, ExitReason};
@@ -331,7 +332,7 @@ fn list_files(folder: &Path) -> anyhow::Result<Vec<(String, PathBuf)>> {
 }
 
 fn write_record<T: Serialize>(path: &Path, record: &T, durability: Durability) -> anyhow::Result<()> {
-    let body = postcard::to_stdvec(record).context("cannot encode a record")?;
+    let body = postcard::to_vec(record).context("cannot encode a record")?;
     let draft = path.with_file_name(format!(".{}.new", path.file_name().unwrap_or_default().display()));
     let bytes = [MAGIC.as_slice(), xxh3_64(&body).to_le_bytes().as_slice(), body.as_slice()].concat();
     replace_through(&draft, path, &bytes, durability)
@@ -348,7 +349,9 @@ fn read_record<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
             path.display()
         )
     };
-    postcard::from_bytes(body).with_context(|| format!("cannot read {}", path.display()))
+    postcard::from_bytes(body)
+        .map_err(|error| anyhow::anyhow!(describe_damage(&error)))
+        .with_context(|| format!("cannot read {}", path.display()))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore, WantsVerifier};
@@ -27,6 +27,15 @@ const ROOT_FILES: [&str; 4] = [
 ];
 /// How often the host's CA bundle is reloaded.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The algorithms of all TLS connections.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but the other provider needs a large C library"
+)]
+pub fn crypto_provider() -> CryptoProvider {
+    ring::default_provider()
+}
 
 /// Performs a TLS handshake on `stream` with the server called `name`.
 pub async fn connect_tls(
@@ -62,6 +71,5 @@ pub fn verifying_config() -> Result<Arc<ClientConfig>, Error> {
 
 /// Returns a client configuration builder with the `ring` provider. The caller chooses how servers are verified.
 pub fn config_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {
-    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
+    ClientConfig::builder_with_provider(Arc::new(crypto_provider())).with_safe_default_protocol_versions()
 }

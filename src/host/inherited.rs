@@ -38,7 +38,7 @@ fn argument_regions(stat: &str) -> Vec<(usize, usize)> {
     // The process name may contain spaces and parentheses. Field 3 follows it, and the addresses are fields 48 to 51.
     let fields = stat.rsplit_once(") ").map_or("", |(_, rest)| rest).split_ascii_whitespace().skip(45);
     let bounds: Vec<usize> = fields.take(4).map_while(|field| field.parse().ok()).collect();
-    let regions = bounds.chunks_exact(2).map(|pair| (pair[0], pair[1]));
+    let regions = bounds.as_chunks().0.iter().map(|&[start, end]| (start, end));
     regions.filter(|(start, end)| 0 < *start && start < end).collect()
 }
 

@@ -23,11 +23,8 @@ pub(crate) fn push_attribute(message: &mut Vec<u8>, kind: u16, value: &[u8]) {
 /// Follows a path of nested attributes.
 pub(crate) fn find_attribute<'a>(mut attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
     for kind in path {
-        let found = NlasIterator::new(attributes)
-            .map_while(Result::ok)
-            .find(|attribute| attribute.kind() == *kind)?;
-        let length = usize::from(found.length());
-        attributes = found.into_inner().get(4..length)?;
+        attributes =
+            NlasIterator::new(attributes).ok()?.find(|attribute| attribute.kind_bare() == *kind)?.value();
     }
     Some(attributes)
 }

@@ -4,10 +4,11 @@
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::vote::RaftLeaderId;
+use quorate_model::encoding::{append_encoded, describe_damage};
 use quorate_model::ids::Endpoint;
 use quorate_model::level::{FeatureLevel, later_level};
 use serde::de::DeserializeOwned;
@@ -52,9 +53,8 @@ pub trait WireFormat: Serialize + DeserializeOwned {
 
     /// Encodes the version byte followed by the value.
     fn encode(&self) -> Bytes {
-        let out = vec![VERSION];
         // Serialising into a growing vector fails only for types that these shapes do not contain.
-        postcard::to_extend(self, out).map(Bytes::from).unwrap_or_default()
+        append_encoded(vec![VERSION], self).map(Bytes::from).unwrap_or_default()
     }
 
     /// Reads what `encode` wrote.
@@ -62,8 +62,10 @@ pub trait WireFormat: Serialize + DeserializeOwned {
         let what = Self::WHAT;
         match bytes.split_first() {
             None => Err(RaftCodecError::Empty { what }),
-            Some((&VERSION, rest)) => postcard::from_bytes(rest)
-                .map_err(|error| RaftCodecError::Damaged { what, reason: error.to_string() }),
+            Some((&VERSION, rest)) => postcard::from_bytes(rest).map_err(|error| RaftCodecError::Damaged {
+                what,
+                reason: describe_damage(&error).to_owned(),
+            }),
             Some((&version, _)) => Err(RaftCodecError::Version { what, version }),
         }
     }
@@ -346,24 +348,33 @@ impl TryFrom<AppendRequestV1> for AppendEntriesRequest<TypeConfig> {
     }
 }
 
-impl From<&AppendEntriesResponse<TypeConfig>> for AppendResponseV1 {
-    fn from(answer: &AppendEntriesResponse<TypeConfig>) -> Self {
+impl From<&AppendResult<TypeConfig>> for AppendResponseV1 {
+    /// A follower stores all entries of an append or none. The hint is dropped, because earlier releases cannot read it.
+    fn from(answer: &AppendResult<TypeConfig>) -> Self {
         match answer {
-            AppendEntriesResponse::Success => Self::Success,
-            AppendEntriesResponse::PartialSuccess(upto) => Self::Partial(to_log_id_v1(upto.as_ref())),
-            AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { log_id: _, hint: _ }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }
 
-impl From<AppendResponseV1> for AppendEntriesResponse<TypeConfig> {
-    fn from(answer: AppendResponseV1) -> Self {
-        match answer {
-            AppendResponseV1::Success => Self::Success,
-            AppendResponseV1::Partial(upto) => Self::PartialSuccess(from_log_id_v1(upto)),
-            AppendResponseV1::Conflict => Self::Conflict,
-            AppendResponseV1::HigherVote(vote) => Self::HigherVote(vote.into()),
+impl AppendResponseV1 {
+    /// Converts the answer to an append that followed `previous` and ended with `last`.
+    pub fn into_result(
+        self,
+        previous: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Result<AppendResult<TypeConfig>, RaftCodecError> {
+        match (self, previous) {
+            (Self::Success, _) => Ok(Ok(last)),
+            (Self::Partial(upto), _) => Ok(Ok(from_log_id_v1(upto))),
+            (Self::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote.into()))),
+            (Self::Conflict, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+            (Self::Conflict, None) => Err(RaftCodecError::Damaged {
+                what: Self::WHAT,
+                reason: "the beginning of a log cannot conflict".to_owned(),
+            }),
         }
     }
 }
@@ -373,18 +384,15 @@ impl From<&VoteRequest<TypeConfig>> for VoteRequestV1 {
         Self {
             vote: (&request.vote).into(),
             last: to_log_id_v1(request.last_log_id.as_ref()),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
         }
     }
 }
 
 impl From<VoteRequestV1> for VoteRequest<TypeConfig> {
     fn from(request: VoteRequestV1) -> Self {
-        Self {
-            vote: request.vote.into(),
-            last_log_id: from_log_id_v1(request.last),
-            leadership_transfer: request.transfer,
-        }
+        // `elections` decides what a transfer may skip.
+        Self::new(request.vote.into(), from_log_id_v1(request.last))
     }
 }
 

@@ -194,13 +194,15 @@ fn refuses_candidates(shared: &RaftShared) -> bool {
 }
 
 pub async fn answer_vote(shared: &RaftShared, request: VoteRequestV1) -> RaftResult<VoteResponseV1> {
+    let own_vote = shared.read_vote().await?;
     if !shared.contact_times.reverted_logs.may_elect(request.last)
         || (!request.transfer && refuses_candidates(shared))
     {
-        return Ok(VoteResponseV1 { vote: shared.read_vote().await?, granted: false, last: None });
+        return Ok(VoteResponseV1 { vote: own_vote, granted: false, last: None });
     }
-    // The flag makes openraft skip its own support for the leader, and no other check.
-    let answer = shared.raft.vote(VoteRequestV1 { transfer: true, ..request }.into()).await?;
+    // A transfer from this node's own leader makes openraft skip its support for that leader, and no other check.
+    let request = VoteRequest { leadership_transfer_from: Some(own_vote.into()), ..request.into() };
+    let answer = shared.raft.vote(request).await?;
     if answer.vote_granted {
         let mut heard = lock(&shared.contact_times.elections.heard);
         heard.leader_at = None;

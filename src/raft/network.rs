@@ -12,8 +12,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use quorate_host::lock::lock;
 use quorate_host::ports::{PeerCall, PeerError, PeerNetwork, PeerSender};
@@ -27,7 +27,7 @@ use super::codec::{
 };
 use super::inbox::boot_now_ms;
 use super::status::ContactTimes;
-use super::types::{LogId, MemberEndpoints, RaftVote, Snapshot, TypeConfig};
+use super::types::{MemberEndpoints, RaftVote, Snapshot, TypeConfig};
 use crate::commit_coalescing;
 use crate::timing::{DISK_CALL_TIMEOUT, LiveTiming};
 
@@ -135,15 +135,16 @@ impl AppendSender {
     fn send_append(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
-    ) -> impl Future<Output = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>> + Send + use<>
-    {
+    ) -> impl Future<Output = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>> + Send + use<> {
         let target = self.target;
         let contact_times = self.backoff.contact_times.clone();
         let term = request.vote.leader_id.term;
         let sent = boot_now_ms();
         let append = AppendRequestV1::from(request);
-        let last = to_log_id_v1(covered_range(request).1.as_ref());
-        let sent_append = contact_times.reverted_logs.note_append(target, &append, last);
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+        let sent_append =
+            contact_times.reverted_logs.note_append(target, &append, to_log_id_v1(last.as_ref()));
         let reason = "this leader has no quorum and keeps silent, so that others may elect one";
         let answer = if self.backoff.is_silent() {
             let silent = PeerError::Unreachable { peer: self.target, reason: reason.to_owned() };
@@ -157,17 +158,12 @@ impl AppendSender {
             if contact_times.reverted_logs.note_answer(&sent_append, &answer, BootMs(boot_now_ms())) {
                 contact_times.acks.note_ack(target, term, sent);
             }
-            Ok(answer.into())
+            answer.into_result(previous, last).map_err(|error| unreadable_error(&error))
         }
     }
 }
 
-fn covered_range(request: &AppendEntriesRequest<TypeConfig>) -> (Option<LogId>, Option<LogId>) {
-    let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-    (request.prev_log_id, last)
-}
-
-type AppendItem = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendItem = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 impl RaftPeer {
     fn append_sender(&self) -> AppendSender {
@@ -212,7 +208,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         self.append_sender().send_append(&rpc).await
     }
 
@@ -226,13 +222,8 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
     {
         let sender = self.append_sender();
         let flush_signal = self.flush_signal.clone();
-        let answers = commit_coalescing::delay_empty_appends(input, flush_signal, EMPTY_APPEND_DELAY).map(
-            move |request| {
-                let (previous, last) = covered_range(&request);
-                let answer = sender.send_append(&request);
-                async move { answer.await.map(|answer| answer.into_stream_result(previous, last)) }
-            },
-        );
+        let answers = commit_coalescing::delay_empty_appends(input, flush_signal, EMPTY_APPEND_DELAY)
+            .map(move |request| sender.send_append(&request));
         // End the stream after a rejection: every later append depends on the rejected one.
         let until_refused =
             answers.buffered(MAX_APPENDS_IN_FLIGHT).scan(false, |refused, item: AppendItem| {

@@ -257,8 +257,9 @@ async fn start_raft(
 fn build_config(cluster: &ClusterId, limits: RaftLimits) -> anyhow::Result<Config> {
     let config = Config {
         cluster_name: cluster.0.clone(),
-        // Without the timer, the next three values are only timeouts (see `timing`).
+        // Without the two timers, the next three values are only timeouts (see `timing`).
         enable_tick: false,
+        enable_elect: false,
         heartbeat_interval: DISK_CALL_TIMEOUT.as_millis() as u64,
         election_timeout_min: HUNG_DISKS_AFTER.as_millis() as u64 - 1,
         election_timeout_max: HUNG_DISKS_AFTER.as_millis() as u64,
@@ -273,7 +274,7 @@ fn build_config(cluster: &ClusterId, limits: RaftLimits) -> anyhow::Result<Confi
         enable_leader_restore: Some(false),
         // openraft only sends the lost entries again. `reverted_logs` keeps such a member out of quorums meanwhile.
         allow_log_reversion: Some(true),
-        backoff: "20ms 50ms 100ms ...300ms".to_owned(),
+        backoff: Some("20ms 50ms 100ms ...300ms".to_owned()),
         ..Config::default()
     };
     config.validate().map_err(|error| anyhow!("raft's configuration is invalid: {error}"))

@@ -33,7 +33,7 @@ impl RaftMembers {
     fn from_membership(membership: &StoredMembership) -> Self {
         Self {
             voters: membership.voter_ids().collect(),
-            learners: membership.membership().learner_ids().collect(),
+            learners: membership.membership().non_write_voter_ids().collect(),
             endpoints: membership.nodes().map(|(id, member)| (*id, member.endpoints.clone())).collect(),
             voter_sets: membership.get_joint_config().to_vec(),
         }

@@ -31,7 +31,7 @@ impl StateMachine for Journal {
 
     fn take_snapshot(&self) -> SnapshotJob {
         let all = self.0.clone();
-        Box::new(move || Ok(postcard::to_stdvec(&all)?))
+        Box::new(move || Ok(postcard::to_vec(&all)?))
     }
 
     fn restore_snapshot(&mut self, _revision: u64, bytes: &[u8]) -> anyhow::Result<()> {

@@ -2,7 +2,7 @@
 //!
 //! openraft's configuration is fixed at its start, and it uses its intervals as timeouts too: it drops the answer to a
 //! heartbeat after one heartbeat interval, although a follower answers only when its pending sync has ended. So
-//! openraft's timer is off, and its intervals are long enough for any usable link and disk. `heartbeats` and `elections`
+//! openraft's timers are off, and its intervals are long enough for any usable link and disk. `heartbeats` and `elections`
 //! decide when to act, by the timings here.
 
 use std::sync::Mutex;

@@ -43,7 +43,7 @@ pub type LogId = alias::LogIdOf<TypeConfig>;
 /// A vote, given or won.
 pub type RaftVote = alias::VoteOf<TypeConfig>;
 pub type LogEntry = alias::EntryOf<TypeConfig>;
-pub type RaftPayload = openraft::EntryPayload<Proposals, u64, MemberEndpoints>;
+pub type RaftPayload = openraft::EntryPayload<Proposals, Membership>;
 pub type Membership = openraft::Membership<u64, MemberEndpoints>;
 /// Voters and learners, with the id of the log entry that set them.
 pub type StoredMembership = alias::StoredMembershipOf<TypeConfig>;

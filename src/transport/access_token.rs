@@ -6,10 +6,11 @@ use std::sync::Arc;
 use anyhow::Context;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use quorate_host::host_tls::crypto_provider;
 use quorate_model::access::TokenDigest;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::crypto::{self, CryptoProvider, ring};
+use tokio_rustls::rustls::crypto::{self, CryptoProvider};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
@@ -70,7 +71,7 @@ pub(super) struct PinnedCa {
 
 impl PinnedCa {
     pub(super) fn new(pin: CaPin) -> Self {
-        Self { pin, provider: Arc::new(ring::default_provider()) }
+        Self { pin, provider: Arc::new(crypto_provider()) }
     }
 }
 

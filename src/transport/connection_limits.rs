@@ -128,7 +128,7 @@ impl ConnectionAuth {
             return true;
         }
         let increment = |current: usize| (current < *max_authenticated).then_some(current + 1);
-        let admitted = count.fetch_update(Ordering::AcqRel, Ordering::Acquire, increment).is_ok();
+        let admitted = count.try_update(Ordering::AcqRel, Ordering::Acquire, increment).is_ok();
         if !admitted {
             authenticated.store(false, Ordering::Release);
         }

@@ -1,6 +1,7 @@
 //! The encoding of messages between nodes: one version byte, then postcard. A message of an unknown version or form is
 //! an error, never a panic.
 
+use quorate_model::encoding::{append_encoded, describe_damage};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -18,16 +19,14 @@ pub enum DecodeError {
 
 pub fn encode_message<T: Serialize>(message: &T) -> Vec<u8> {
     // Plain data into memory: postcard cannot fail on it. An empty message would be refused as damaged.
-    // `to_extend` would copy byte by byte in a build without optimization.
-    postcard::to_io(message, vec![PROTOCOL_VERSION]).unwrap_or_default()
+    append_encoded(vec![PROTOCOL_VERSION], message).unwrap_or_default()
 }
 
 pub fn decode_message<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     match bytes.split_first() {
         None => Err(DecodeError::Damaged("it is empty".to_owned())),
-        Some((&PROTOCOL_VERSION, body)) => {
-            postcard::from_bytes(body).map_err(|error| DecodeError::Damaged(error.to_string()))
-        }
+        Some((&PROTOCOL_VERSION, body)) => postcard::from_bytes(body)
+            .map_err(|error| DecodeError::Damaged(describe_damage(&error).to_owned())),
         Some((&version, _)) => Err(DecodeError::UnknownVersion(version)),
     }
 }

@@ -15,11 +15,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use quorate_host::host_tls::crypto_provider;
 use quorate_host::lock::lock;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::client::Resumption;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::crypto::ring::sign::any_supported_type;
 use tokio_rustls::rustls::pki_types::{PrivatePkcs8KeyDer, ServerName};
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
@@ -57,7 +57,7 @@ pub fn make_server_config(secret: &ClusterSecret, hosts: &[String]) -> anyhow::R
     names.retain(|name| CertificateParams::new([name.clone()]).is_ok());
     let certificate = NodeCertificate { secret: secret.clone(), names, made: Mutex::default() };
     certificate.current()?;
-    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(certificate));
@@ -122,7 +122,7 @@ fn secret_client_config(secret: &ClusterSecret) -> anyhow::Result<ClientConfig> 
     for ca in ClusterCa::list_accepted(secret)? {
         roots.add(ca.to_der())?;
     }
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();
@@ -131,7 +131,7 @@ fn secret_client_config(secret: &ClusterSecret) -> anyhow::Result<ClientConfig> 
 
 /// The configuration for a client that has a token instead of the secret. It trusts the CA that the token pins.
 fn pinned_client_config(pin: CaPin) -> Result<ClientConfig, rustls::Error> {
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(PinnedCa::new(pin)))

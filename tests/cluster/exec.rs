@@ -154,7 +154,7 @@ fn the_cockpit_lends_its_terminal_to_a_shell() {
     screen.resize(70, 21);
     screen.press("while sleep 0.1; do echo $QUORATE_SLOT has $(stty size); done\r");
     screen.shows("web/0 has 21 70");
-    screen.resize(columns, rows);
+    screen.resize(columns.get(), rows.get());
     screen.press("\x03");
     screen.shows("^C");
     // Without clearing the screen, this shell's prompt would be taken for that of the next one.

@@ -66,7 +66,8 @@ impl Screen {
         command.env_remove("ENV");
         let child = pair.slave.spawn_command(command).unwrap();
         drop(pair.slave);
-        let drawn = Arc::new(Mutex::new(vt100::Parser::new(rows, cols, 0)));
+        let drawn =
+            Arc::new(Mutex::new(vt100::Parser::new(rows.try_into().unwrap(), cols.try_into().unwrap(), 0)));
         let mut output = pair.master.try_clone_reader().unwrap();
         let parser = drawn.clone();
         std::thread::spawn(move || {

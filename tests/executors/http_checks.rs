@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use quorate_host::host_tls::crypto_provider;
 use quorate_model::observation::Health;
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -20,7 +20,7 @@ const SELF_SIGNED: &[u8] = include_bytes!("self-signed.pem");
 fn self_signed_tls() -> TlsAcceptor {
     let certificates = CertificateDer::pem_slice_iter(SELF_SIGNED).collect::<Result<_, _>>().unwrap();
     let key = PrivateKeyDer::from_pem_slice(SELF_SIGNED).unwrap();
-    let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     TlsAcceptor::from(Arc::new(builder.with_single_cert(certificates, key).unwrap()))
 }

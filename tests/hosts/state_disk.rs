@@ -6,7 +6,7 @@ use std::fs;
 use quorate_rig::wait::await_some;
 use serde_json::{Value, json};
 
-use super::fleet::{Fleet, HOSTS};
+use super::fleet::Fleet;
 use super::host::SHARED;
 
 const ADD_DISK: &str = "truncate -s 24M $0 && mkfs.ext4 -q -m 0 $0 && mkdir -p /srv/state && \
@@ -55,8 +55,8 @@ fn await_whole_copy(fleet: &Fleet, standby: usize) {
 fn a_state_disk_that_is_absent_then_full_then_back_costs_no_data_and_is_named_each_time() {
     let (home, standby) = (1, 2);
     let mut fleet = Fleet::with_package();
-    for at in 0..HOSTS {
-        fleet.hosts[at].done(&["sh", "-c", ADD_DISK, &image_path(at)]);
+    for (at, host) in fleet.hosts.iter().enumerate() {
+        host.done(&["sh", "-c", ADD_DISK, &image_path(at)]);
     }
     // The nodes start for the first time without their disks, and go on by themselves once those are mounted.
     fleet.form("state_disk: /srv/state");

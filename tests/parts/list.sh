@@ -327,9 +327,10 @@ install_registry() { apt_install docker-registry; }
 has_tutorial() { has sudo curl && [ -d /usr/lib/python3/dist-packages/psycopg2 ]; }
 install_tutorial() { apt_install sudo curl python3-psycopg2; }
 
-# Debian's compilers for arm64, and an emulator.
-has_arm64() { has aarch64-linux-gnu-gcc ld.lld qemu-aarch64-static && tests/parts/arm64.sh --built >/dev/null 2>&1; }
-install_arm64() { apt_install rustc-web gcc-aarch64-linux-gnu libc6-dev-arm64-cross lld qemu-user-static && tests/parts/arm64.sh; }
+# The compilers for arm64, and an emulator.
+arm64_target=aarch64-unknown-linux-gnu
+has_arm64() { has aarch64-linux-gnu-gcc ld.lld qemu-aarch64-static && [ -d "$(rustc --print target-libdir --target $arm64_target)" ]; }
+install_arm64() { rustup target add $arm64_target && apt_install gcc-aarch64-linux-gnu libc6-dev-arm64-cross lld qemu-user-static; }
 
 has_nginx() { works /usr/sbin/nginx -v; }
 install_nginx() { apt_install nginx; }

@@ -157,6 +157,10 @@ mod tests {
 
     use super::*;
 
+    fn make_terminal(area: Rect) -> vt100::Parser {
+        vt100::Parser::new(area.height.try_into().unwrap(), area.width.try_into().unwrap(), 0)
+    }
+
     #[test]
     fn an_emoji_leaves_no_old_character_on_a_terminal_that_gives_it_one_cell() -> io::Result<()> {
         let mut pen = TerminalPen::default();
@@ -168,7 +172,7 @@ mod tests {
             pen.encode_changes(&mut bytes, &shown, &next)?;
             shown = next;
         }
-        let mut terminal = vt100::Parser::new(1, 12, 0);
+        let mut terminal = make_terminal(shown.area);
         terminal.process(&bytes);
         let row = terminal.screen().contents();
         assert!(row.contains("5 errors") && !row.contains('9'), "{row}");
@@ -186,7 +190,7 @@ mod tests {
         };
         let mut pen = TerminalPen::default();
         let mut shown = empty.clone();
-        let mut terminal = vt100::Parser::new(3, 24, 0);
+        let mut terminal = make_terminal(empty.area);
         let colours = [Color::Reset, Color::Red, Color::LightBlue, Color::Indexed(99), Color::Rgb(1, 2, 3)];
         for round in 0..3_000 {
             let mut next = if draw(9) == 0 { empty.clone() } else { shown.clone() };
@@ -197,7 +201,7 @@ mod tests {
             next.set_string(draw(20) as u16, draw(3) as u16, ["a b", "日本", "▁█é", "   "][draw(4)], style);
             let mut ours = Vec::new();
             let mut theirs = Vec::new();
-            let mut fresh = vt100::Parser::new(3, 24, 0);
+            let mut fresh = make_terminal(empty.area);
             pen.encode_changes(&mut ours, &shown, &next)?;
             CrosstermBackend::new(&mut theirs).draw(empty.diff(&next).into_iter())?;
             terminal.process(&ours);

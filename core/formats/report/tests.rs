@@ -22,7 +22,7 @@ fn write<T: HasStoredForm>(value: &T) -> Value {
 fn read<T: HasStoredForm + PartialEq + std::fmt::Debug>(form: &Value) -> T {
     let value = serde_json::from_value::<Stored<T>>(form.clone()).unwrap().0;
     assert_eq!(write(&value), *form);
-    let bytes = postcard::to_stdvec(&Stored(&value)).unwrap();
+    let bytes = postcard::to_vec(&Stored(&value)).unwrap();
     assert_eq!(postcard::from_bytes::<Stored<T>>(&bytes).unwrap().0, value);
     value
 }
@@ -103,18 +103,18 @@ fn each_level_of_a_data_report_adds_one_part() {
     let data =
         NodeData { keep_for: Millis(9), folders: Vec::new(), state_folders: Some(DataReport::default()) };
     let bytes = [9, 0, 1, 0, 0, 0, 0];
-    assert_eq!(postcard::to_stdvec(&Message::<1>(data.clone().into())).unwrap(), bytes[..2]);
-    assert_eq!(postcard::to_stdvec(&Message::<2>(data.clone().into())).unwrap(), bytes[..5]);
-    assert_eq!(postcard::to_stdvec(&Message::<3>(data.clone().into())).unwrap(), bytes[..6]);
-    assert_eq!(postcard::to_stdvec(&Message::<4>(data.clone().into())).unwrap(), bytes);
+    assert_eq!(postcard::to_vec(&Message::<1>(data.clone().into())).unwrap(), bytes[..2]);
+    assert_eq!(postcard::to_vec(&Message::<2>(data.clone().into())).unwrap(), bytes[..5]);
+    assert_eq!(postcard::to_vec(&Message::<3>(data.clone().into())).unwrap(), bytes[..6]);
+    assert_eq!(postcard::to_vec(&Message::<4>(data.clone().into())).unwrap(), bytes);
     assert_eq!(postcard::from_bytes::<Message<1>>(&bytes).unwrap().0.state_folders, None);
     assert_eq!(*postcard::from_bytes::<Message<4>>(&bytes).unwrap().0, data);
 
     let mut numbered = data;
     let copy = quorate_model::standby::CopyNumber { generation: "1.7".parse().unwrap(), number: 3 };
     numbered.state_folders.as_mut().unwrap().numbers.copies.insert("db/0".parse().unwrap(), copy);
-    assert_eq!(postcard::to_stdvec(&Message::<4>(numbered.clone().into())).unwrap(), bytes);
-    let sent = postcard::to_stdvec(&Message::<5>(numbered.clone().into())).unwrap();
+    assert_eq!(postcard::to_vec(&Message::<4>(numbered.clone().into())).unwrap(), bytes);
+    let sent = postcard::to_vec(&Message::<5>(numbered.clone().into())).unwrap();
     assert_eq!(*postcard::from_bytes::<Message<5>>(&sent).unwrap().0, numbered);
 }
 
@@ -137,7 +137,7 @@ fn a_tagged_report_keeps_its_values_whatever_their_texts_say() {
     let mut report = empty_report();
     report.slots.insert("db/0".parse().unwrap(), slot);
     let message = Message(Box::new(report));
-    let bytes = postcard::to_stdvec(&message).unwrap();
+    let bytes = postcard::to_vec(&message).unwrap();
     assert_eq!(postcard::from_bytes::<Message>(&bytes).unwrap(), message);
 
     let mut later = serde_json::to_value(&message).unwrap();

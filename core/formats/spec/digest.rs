@@ -38,7 +38,7 @@ impl RunDigest for ServiceSpec {
             return digest;
         }
         // Encoding plain data into memory cannot fail; 0 would match nothing else.
-        postcard::to_stdvec(&Stored(&digested_part(self))).map_or(0, |bytes| xxh3_64(&bytes))
+        postcard::to_vec(&Stored(&digested_part(self))).map_or(0, |bytes| xxh3_64(&bytes))
     }
 
     fn has_same_instance_spec(&self, other: &Self) -> bool {

@@ -14,7 +14,7 @@ fn parse(workload: &str, keys: &str) -> ServiceSpec {
 
 /// Checks that the service is read back unchanged, and returns it as release 0.1 reads it.
 fn store(spec: &ServiceSpec) -> StoredSpec<'static> {
-    let bytes = postcard::to_stdvec(&Stored(spec)).unwrap();
+    let bytes = postcard::to_vec(&Stored(spec)).unwrap();
     assert_eq!(postcard::from_bytes::<Stored<ServiceSpec>>(&bytes).unwrap().0, *spec);
     postcard::from_bytes(&bytes).unwrap()
 }
@@ -112,6 +112,6 @@ fn a_start_period_left_out_is_stored_as_release_0_1_did() {
 fn a_key_of_a_release_to_come_is_refused_not_dropped() {
     let mut spec = parse(PROCESS, "");
     spec.labels.insert(EXTRAS_LABEL.to_owned(), r#"{"surge": 2}"#.to_owned());
-    let bytes = postcard::to_stdvec(&Stored(&spec)).unwrap();
+    let bytes = postcard::to_vec(&Stored(&spec)).unwrap();
     assert!(postcard::from_bytes::<Stored<ServiceSpec>>(&bytes).is_err());
 }

@@ -243,9 +243,9 @@ impl<'f> TreeBuilder<'f> {
             column: clamp_to_u32(span.start.col() + 1),
         };
         match event {
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 let is_text = self.read_tag(tag.as_deref(), anchor, place);
-                let plain = style == ScalarStyle::Plain && !is_text?;
+                let plain = matches!(style, ScalarStyle::Plain { .. }) && !is_text?;
                 let bytes = text.len();
                 self.count_value(place, bytes)?;
                 let value = match text.as_ref() {
@@ -255,10 +255,10 @@ impl<'f> TreeBuilder<'f> {
                 let size = SubtreeSize { values: 1, bytes };
                 self.attach_value(DocumentNode { place, value }, anchor, size)
             }
-            Event::SequenceStart(_, anchor, tag) => {
+            Event::SequenceStart { anchor_id: anchor, tag, .. } => {
                 self.begin_collection(place, anchor, tag.as_deref(), PartialCollection::List(Vec::new()))
             }
-            Event::MappingStart(_, anchor, tag) => {
+            Event::MappingStart { anchor_id: anchor, tag, .. } => {
                 let kind = PartialCollection::Map {
                     entries: Vec::new(),
                     merged: Vec::new(),
@@ -268,15 +268,15 @@ impl<'f> TreeBuilder<'f> {
                 };
                 self.begin_collection(place, anchor, tag.as_deref(), kind)
             }
-            Event::SequenceEnd | Event::MappingEnd => self.end_collection(),
-            Event::Alias(id) => self.expand_alias(id, place),
-            Event::Anchor(id, name) => {
-                self.anchor_names.insert(name.into_owned(), id);
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.end_collection(),
+            Event::Alias { anchor_id, .. } => self.expand_alias(anchor_id, place),
+            Event::Anchor { anchor_id, name, .. } => {
+                self.anchor_names.insert(name.into_owned(), anchor_id);
                 Ok(())
             }
             // In YAML, anchors end with their document. An alias after `---` can only mean the earlier anchor, so
             // resolve it to that.
-            Event::UnresolvedAlias(name) => match self.anchor_names.get(&*name).copied() {
+            Event::UnresolvedAlias { name, .. } => match self.anchor_names.get(&*name).copied() {
                 Some(id) => self.expand_alias(id, place),
                 None if !name.starts_with(char::is_alphanumeric) => Err(error_at(
                     place,

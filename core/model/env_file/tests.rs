@@ -59,7 +59,7 @@ fn a_value_is_what_compose_and_python_agree_on_or_has_a_note() {
 
 #[test]
 fn a_version_that_an_earlier_release_stored_keeps_its_values() {
-    let decode = |error: Option<&str>| postcard::from_bytes(&postcard::to_stdvec(&error).unwrap());
+    let decode = |error: Option<&str>| postcard::from_bytes(&postcard::to_vec(&error).unwrap());
     assert_eq!([decode(None), decode(Some("why"))], [Ok(Literal), Ok(Invalid("why".to_owned()))]);
     let text = b"N=x\nA=\"${N}\\t\"";
     assert_eq!([false, true].map(|allows_dotenv| EnvSyntax::choose(text, allows_dotenv)), [Literal, Dotenv]);

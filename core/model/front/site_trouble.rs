@@ -118,7 +118,7 @@ fn add_streaks(sum: &mut SiteVisits, streaks: &[RequestStreak]) {
         for (at, count) in [(streak.from, 1), (streak.until, u64::from(streak.failed) - 1)] {
             let failures =
                 SliceFailures { from: at, until: at, count, confirmed: count, ..SliceFailures::default() };
-            sum.add_slice(&VisitSlice { at, answered: 0, failures: Some(failures).filter(|_| count > 0) });
+            sum.add_slice(&VisitSlice { at, answered: 0, failures: (count > 0).then_some(failures) });
         }
     }
 }

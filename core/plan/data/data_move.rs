@@ -57,7 +57,7 @@ fn explain_obsolete_data_move(ctx: &PlanContext<'_>, migration: &RunningMigratio
     let slot = migration.slot();
     let record = migration.record;
     // Once the copy is complete, the source is no longer needed.
-    let source = Some(&record.source).filter(|_| record.passes < PASS_STOPPED);
+    let source = (record.passes < PASS_STOPPED).then_some(&record.source);
     let lost = [source, record.target.as_ref()].into_iter().flatten().find(|node| ctx.is_lost(node));
     if migration.operation.cancelling {
         Some("cancelled".to_owned())

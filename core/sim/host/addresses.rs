@@ -57,7 +57,7 @@ pub(crate) fn update_addresses(host: &mut SimHost, ctx: &SimContext) {
     let guard_acts = host.can_guard_act();
     let are_deadlines_held = host.are_deadlines_held(ctx);
     let state = &mut host.guard_state;
-    let lease_end = Some(state.valid_until.unwrap_or_default()).filter(|_| !state.deadlines_lifted);
+    let lease_end = (!state.deadlines_lifted).then_some(state.valid_until.unwrap_or_default());
     let kernel = &mut state.addresses;
     kernel.held.retain(|ip, (slot, gone_at)| {
         let run =

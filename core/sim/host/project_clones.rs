@@ -96,7 +96,7 @@ impl SimNode {
             if copy.dump.is_some() && !self.can_log_in(host, ctx, name) {
                 return Poll::Pending;
             }
-            return Poll::Ready(Ok(Some(copy.files).filter(|_| !ctx.has_bug(BugKind::CloneStartsEmpty))));
+            return Poll::Ready(Ok((!ctx.has_bug(BugKind::CloneStartsEmpty)).then_some(copy.files)));
         }
         if ctx.now_us < began_us + DOWNLOAD_US {
             return Poll::Pending;

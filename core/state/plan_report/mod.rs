@@ -311,18 +311,18 @@ mod tests {
         let doubt = NodeDoubt::Lost;
         let refusals = [(node.clone(), Refusal::NotAlive(doubt.clone()))].into();
         for (old_bytes, cause) in [
-            (postcard::to_allocvec(&(9_u8, limit.to_string())), WaitCause::Throttled(limit)),
+            (postcard::to_vec(&(9_u8, limit.to_string())), WaitCause::Throttled(limit)),
             (
-                postcard::to_allocvec(&(16_u8, "db", order.to_string())),
+                postcard::to_vec(&(16_u8, "db", order.to_string())),
                 WaitCause::Relation { service: slot.service, detail: order.into() },
             ),
             (
-                postcard::to_allocvec(&(0_u8, 1_u8, node, 0_u8, doubt.to_string())),
+                postcard::to_vec(&(0_u8, 1_u8, node, 0_u8, doubt.to_string())),
                 WaitCause::NoNodeFits { refusals },
             ),
         ] {
             let old_bytes = old_bytes.unwrap();
-            assert_eq!(postcard::to_allocvec(&cause).unwrap(), old_bytes);
+            assert_eq!(postcard::to_vec(&cause).unwrap(), old_bytes);
             let arrived: WaitCause = postcard::from_bytes(&old_bytes).unwrap();
             assert_eq!(arrived.to_string(), cause.to_string());
         }

@@ -93,14 +93,14 @@ mod tests {
     fn an_older_node_gets_a_reason_as_its_sentence_and_a_divergence_is_read_back() {
         let node: NodeId = "n2".parse().unwrap();
         let reason = WaitReason::Rebooted(node.clone());
-        let bytes = postcard::to_allocvec(&WaitCause::Other(reason.clone())).unwrap();
-        assert_eq!(bytes, postcard::to_allocvec(&(14_u8, reason.to_string())).unwrap());
+        let bytes = postcard::to_vec(&WaitCause::Other(reason.clone())).unwrap();
+        assert_eq!(bytes, postcard::to_vec(&(14_u8, reason.to_string())).unwrap());
         let arrived: WaitCause = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(arrived, WaitCause::Other(WaitReason::WordedByLeader(reason.to_string())));
 
         let alarm = WaitCause::Operator(WaitReason::Diverged(node.clone(), Revision(40)));
-        let bytes = postcard::to_allocvec(&alarm).unwrap();
-        assert_eq!(bytes, postcard::to_allocvec(&(13_u8, describe_divergence(&node, Revision(40)))).unwrap());
+        let bytes = postcard::to_vec(&alarm).unwrap();
+        assert_eq!(bytes, postcard::to_vec(&(13_u8, describe_divergence(&node, Revision(40)))).unwrap());
         assert_eq!(postcard::from_bytes::<WaitCause>(&bytes).unwrap(), alarm);
     }
 
@@ -112,7 +112,7 @@ mod tests {
         let sent = [WaitReason::Rebooted(node), diverged, lookalike].map(WaitCause::Operator);
         let mut tagged = sent.clone();
         tagged.iter_mut().for_each(WaitCause::add_tag);
-        let arrived: [WaitCause; 3] = postcard::from_bytes(&postcard::to_allocvec(&tagged).unwrap()).unwrap();
+        let arrived: [WaitCause; 3] = postcard::from_bytes(&postcard::to_vec(&tagged).unwrap()).unwrap();
         assert_eq!(arrived.each_ref().map(WaitCause::tag), [Some("rebooted"), Some("diverged"), None]);
         assert_eq!(arrived[1], sent[1]);
         assert_eq!(arrived.map(|cause| cause.to_string()), sent.map(|cause| cause.to_string()));

@@ -209,6 +209,10 @@ fn parse_roots(pem: &[u8]) -> Vec<Certificate<'static>> {
         .collect()
 }
 
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but the other provider needs a large C library"
+)]
 fn make_agent(roots: &[Certificate<'static>]) -> Agent {
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(roots))

@@ -222,6 +222,7 @@ fn check_tls(pem: &str) -> anyhow::Result<()> {
     let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
     ensure!(!chain.is_empty(), "the secret has no certificate; store key and certificate in one file");
     // OpenSSL accepts more kinds of keys and certificates than this library, so only a proven mismatch is an error.
+    #[expect(deprecated, reason = "ring only lacks post-quantum key exchange, and this exchanges no key")]
     let pair = CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider());
     if let Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) = pair {
         bail!("the key does not belong to the first certificate");

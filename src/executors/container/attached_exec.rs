@@ -11,6 +11,7 @@ use bollard::query_parameters::ResizeExecOptions;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
 use quorate_host::ports::{ExecCommand, ExecEvent, ExecWindow, RunningExec};
+use quorate_model::spec::ContainerEngine;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -48,7 +49,9 @@ pub(super) async fn start_command(
     };
     let id = docker.create_exec(name, config).await.map_err(failed)?.id;
     // Without `tty` here, Docker frames the output of a terminal too, so that no byte can be mistaken for a frame.
-    let options = StartExecOptions { detach: false, tty: false, output_capacity: Some(64 << 10) };
+    // Podman never frames it, and the library has to be told so.
+    let tty = window.is_some() && engine.engine == ContainerEngine::Podman;
+    let options = StartExecOptions { detach: false, tty, output_capacity: Some(64 << 10) };
     let StartExecResults::Attached { output, input } =
         docker.start_exec(&id, Some(options)).await.map_err(failed)?
     else {

@@ -3,8 +3,9 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use bollard::{API_DEFAULT_VERSION, Docker};
+use bollard::Docker;
 use quorate_host::file_owners::FileOwners;
 use quorate_host::ports::{CgroupPlacement, EngineFact};
 use quorate_host::system::{Account, process_users};
@@ -18,7 +19,7 @@ use crate::container::raw_api;
 use crate::container::raw_api::PingReply;
 
 /// How long an engine may take to start its response. Most callers apply a shorter timeout.
-const REQUEST_TIMEOUT_S: u64 = 600;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Where to look for an engine, and with which credentials it fetches images.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -189,7 +190,7 @@ impl ReachableEngine {
     pub(super) fn assume_at(socket: &Path) -> Self {
         Self {
             engine: ContainerEngine::Docker,
-            docker: Docker::connect_with_unix(socket.to_str().unwrap(), 1, API_DEFAULT_VERSION).unwrap(),
+            docker: Docker::connect_with_host(&format!("unix://{}", socket.display())).unwrap(),
             socket: socket.to_path_buf(),
             identity: (0, 0, 0, 0),
             ping: PingReply { is_podman: false, version: String::new() },
@@ -306,11 +307,11 @@ async fn connect_engine(engine: ContainerEngine, socket: &Path) -> Result<Reacha
     let info: EngineInfo =
         raw_api::get_json(socket, "/info").await.map_err(|why| unusable(why.into_message()))?;
     info.refuse_snap()?;
-    // The library puts no version into its requests, so each engine answers in its own newest form.
-    let docker =
-        Docker::connect_with_unix(&socket.display().to_string(), REQUEST_TIMEOUT_S, API_DEFAULT_VERSION)
-            .map_err(|error| unusable(error.to_string()))?
-            .with_request_modifier(encode_for_engine);
+    // This kind of client puts no version into its requests, so each engine answers in its own newest form.
+    let docker = Docker::connect_with_host(&format!("unix://{}", socket.display()))
+        .map_err(|error| unusable(error.to_string()))?
+        .with_timeout(REQUEST_TIMEOUT)
+        .with_request_modifier(encode_for_engine);
     let metadata = std::fs::metadata(socket).map_err(|error| unusable(error.to_string()))?;
     let is_reported =
         info.rootless || info.security_options.iter().flatten().any(|one| one.contains("rootless"));

@@ -78,7 +78,7 @@ async fn exec_through_engine(
     let id = docker.create_exec(name, options).await?.id;
     let mut session =
         ExecSession { docker: docker.clone(), id, has_ended: false, runtime: Handle::current() };
-    let started = docker.start_exec(&session.id, None::<StartExecOptions>).await?;
+    let started = docker.start_exec(&session.id, Some(StartExecOptions::default())).await?;
     let mut collected = Vec::new();
     if let StartExecResults::Attached { mut output, .. } = started {
         while let Some(Ok(piece)) = output.next().await {

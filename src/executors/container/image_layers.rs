@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
+use bollard::query_parameters::{ExportImageOptions, InspectImageOptions};
 use futures::{StreamExt, TryStreamExt};
 use quorate_host::lock::lock;
 use quorate_host::ports::{HeldLayers, ImageArchive};
@@ -127,7 +128,8 @@ impl LayerExchange {
         if known.is_some() {
             return known;
         }
-        let layers = reached.docker.inspect_image(id).await.ok()?.root_fs?.layers?;
+        let layers =
+            reached.docker.inspect_image(id, None::<InspectImageOptions>).await.ok()?.root_fs?.layers?;
         lock(&self.layers).insert(id.to_owned(), layers.clone());
         Some(layers)
     }
@@ -135,7 +137,7 @@ impl LayerExchange {
 
 fn stream_image(reached: &ReachableEngine, id: &str) -> ImageArchive {
     let docker = reached.docker.clone().with_timeout(TRANSFER_TIMEOUT);
-    docker.export_image(id).map_err(|error| describe_error(&error)).boxed()
+    docker.export_image(id, None::<ExportImageOptions>).map_err(|error| describe_error(&error)).boxed()
 }
 
 fn measure_room(folder: &Path) -> anyhow::Result<u64> {
@@ -166,7 +168,13 @@ async fn save_image(
     folder: Option<PathBuf>,
 ) -> anyhow::Result<Arc<SavedImage>> {
     let folder = folder.context("the node is stopping")?;
-    let size = reached.docker.inspect_image(id).await?.size.unwrap_or_default().unsigned_abs();
+    let size = reached
+        .docker
+        .inspect_image(id, None::<InspectImageOptions>)
+        .await?
+        .size
+        .unwrap_or_default()
+        .unsigned_abs();
     let creation = tokio::task::spawn_blocking(move || -> anyhow::Result<std::fs::File> {
         let room = measure_room(&folder)?;
         // The engine makes a temporary copy too, often on the same disk.

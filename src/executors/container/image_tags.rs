@@ -1,7 +1,7 @@
 //! Reads from an engine's tags which images are this node's, and removes them. Each node has a repository of its own, so
 //! the engine itself counts who still wants an image, and the record cannot get out of step with the images.
 
-use bollard::query_parameters::RemoveImageOptions;
+use bollard::query_parameters::{InspectImageOptions, RemoveImageOptions};
 use quorate_model::image::{ImageRemoval, StoredImage, TagOrigin};
 use quorate_model::units::WallMs;
 use serde::Deserialize;
@@ -98,7 +98,7 @@ pub(super) async fn remove_tags(reached: &ReachableEngine, removal: &ImageRemova
     references.extend(removal.includes_digest.then(|| removal.id.clone()));
     for reference in references {
         // A build or a pull may have moved the tag since the images were listed.
-        match reached.docker.inspect_image(&reference).await {
+        match reached.docker.inspect_image(&reference, None::<InspectImageOptions>).await {
             Ok(found) if found.id.as_ref() == Some(&removal.id) => {}
             Err(error) if http_status(&error) != Some(404) => return Err(describe_error(&error)),
             Ok(_) | Err(_) => continue,

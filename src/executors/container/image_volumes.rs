@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use bollard::query_parameters::InspectImageOptions;
 use quorate_formats::report::write_note;
 use quorate_model::mounts::ImagePaths;
 use quorate_model::observation::InstanceNote;
@@ -32,7 +33,11 @@ pub(super) async fn read_image_paths(
     engine: &ReachableEngine,
     reference: &str,
 ) -> Result<ImagePaths, String> {
-    let image = engine.docker.inspect_image(reference).await.map_err(|error| describe_error(&error))?;
+    let image = engine
+        .docker
+        .inspect_image(reference, None::<InspectImageOptions>)
+        .await
+        .map_err(|error| describe_error(&error))?;
     let declared = image.config.and_then(|config| config.volumes).unwrap_or_default();
     let paths = declared.iter().map(|path| PathBuf::from_iter(Path::new("/").join(path).components()));
     Ok(paths.map(|path| path.display().to_string()).collect())

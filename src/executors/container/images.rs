@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bollard::auth::DockerCredentials;
 use bollard::models::ImageInspect;
-use bollard::query_parameters::{ImportImageOptions, TagImageOptions};
+use bollard::query_parameters::{ImportImageOptions, InspectImageOptions, TagImageOptions};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use quorate_host::lock::lock;
@@ -66,7 +66,7 @@ async fn locate_and_tag(
     own: Option<&str>,
 ) -> Result<Option<(String, HeldImage)>, String> {
     for reference in list_references(image, own) {
-        let found = match reached.docker.inspect_image(&reference).await {
+        let found = match reached.docker.inspect_image(&reference, None::<InspectImageOptions>).await {
             Ok(found) => found,
             Err(error) if http_status(&error) == Some(404) => continue,
             Err(error) => return Err(describe_error(&error)),
@@ -119,7 +119,9 @@ async fn pull_and_mark(
     let before = if own.is_some() { list_images(reached).await.ok() } else { None };
     pull::pull_image(reached, name, reference, login, report_progress).await?;
     let Some((own, before)) = own.zip(before) else { return Ok(()) };
-    let Ok(found) = reached.docker.inspect_image(reference).await else { return Ok(()) };
+    let Ok(found) = reached.docker.inspect_image(reference, None::<InspectImageOptions>).await else {
+        return Ok(());
+    };
     let id = found.id.unwrap_or_default();
     if before.iter().any(|known| known.id == id) {
         return Ok(());
@@ -345,7 +347,7 @@ async fn copy_image(
     let named = output.split_whitespace().filter(|word| word.starts_with("sha256:"));
     let ids: Vec<&str> = std::iter::once(original.id.as_str()).chain(named).collect();
     for id in ids {
-        let Ok(found) = docker.inspect_image(id).await else { continue };
+        let Ok(found) = docker.inspect_image(id, None::<InspectImageOptions>).await else { continue };
         let copy = describe_image(image, found);
         if id == original.id || (copy.layers == original.layers && copy.created == original.created) {
             let bytes = *total.borrow();

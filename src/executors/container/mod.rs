@@ -303,11 +303,8 @@ impl ContainerShared {
         }
         // A request that was given up could still be carried out, and a second one would then run the container again.
         let docker = reached.docker.clone().with_timeout(NO_TIMEOUT);
-        match docker.start_container(&name, None::<StartContainerOptions>).await {
-            Ok(()) => {}
-            Err(error) if errors::http_status(&error) == Some(304) => {}
-            Err(error) => return Err(errors::describe_start_error(&error, spec)),
-        }
+        let started = docker.start_container(&name, None::<StartContainerOptions>).await;
+        started.map_err(|error| errors::describe_start_error(&error, spec))?;
         let found = inspect::inspect_container(&reached, &name).await.map_err(RawApiError::into_message)?;
         match found.state.run_stage() {
             Some(EngineRunStage::Running(pid) | EngineRunStage::AwaitingRelease(pid)) => {

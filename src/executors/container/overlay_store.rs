@@ -5,7 +5,7 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
@@ -14,8 +14,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use flate2::read::GzDecoder;
 use quorate_host::beneath::OpenFolder;
+use quorate_model::asset::Digest;
 use serde::Deserialize;
-use sha2::{Digest, Sha256};
+use sha2::{Digest as _, Sha256};
 
 const DRIVERS: [&str; 2] = ["overlay2", "fuse-overlayfs"];
 const MAX_RECORD_BYTES: u64 = 8 << 20;
@@ -68,9 +69,7 @@ pub(super) fn pack_upper_layers(
             let parts = open_inside(&root, Path::new(&format!("{record}/tar-split.json.gz")))?;
             join_parts(parts, &files, &layer, &mut room)?;
             layer.rewind()?;
-            let mut hasher = Sha256::new();
-            io::copy(&mut layer, &mut hasher)?;
-            ensure!(format!("{:x}", hasher.finalize()) == digits, "the layer {hash} has another hash");
+            ensure!(hash_content(&mut layer)? == digits, "the layer {hash} has another hash");
             layer.rewind()?;
         }
         let name = format!("{number}.tar");
@@ -93,7 +92,18 @@ fn make_header(size: u64) -> tar::Header {
 }
 
 fn hash_text(text: &str) -> String {
-    format!("{:x}", Sha256::digest(text.as_bytes()))
+    Digest(Sha256::digest(text).into()).to_string()
+}
+
+fn hash_content(content: impl Read) -> io::Result<String> {
+    let mut reader = BufReader::new(content);
+    let mut hasher = Sha256::new();
+    while let piece @ [_, ..] = reader.fill_buf()? {
+        hasher.update(piece);
+        let length = piece.len();
+        reader.consume(length);
+    }
+    Ok(Digest(hasher.finalize().into()).to_string())
 }
 
 /// Follows no link, and opens no device: the image's author chooses what a layer holds.

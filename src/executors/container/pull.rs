@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bollard::auth::DockerCredentials;
 use bollard::models::CreateImageInfo;
-use bollard::query_parameters::CreateImageOptions;
+use bollard::query_parameters::{CreateImageOptions, InspectImageOptions};
 use futures::StreamExt;
 use quorate_host::ports::PrepareProgress;
 use quorate_model::image::LOGINS_SECRET;
@@ -46,7 +46,7 @@ pub(super) async fn pull_image(
     // An engine may end its response without reporting an error, so check that the image now exists.
     reached
         .docker
-        .inspect_image(reference)
+        .inspect_image(reference, None::<InspectImageOptions>)
         .await
         .map_err(|error| describe_failure(&errors::describe_error(&error)))?;
     Ok(())

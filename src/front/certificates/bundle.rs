@@ -2,9 +2,9 @@
 
 use anyhow::{Context, ensure};
 use quorate_host::certificate_validity::read_validity;
+use quorate_host::host_tls::crypto_provider;
 use quorate_model::certificates::CertificateValidity;
 use tokio_rustls::rustls::client::verify_server_name;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::ParsedCertificate;
@@ -25,7 +25,7 @@ impl PemBundle {
             .context("it has no key, or only one with a passphrase")?;
         let validity = read_validity(&leaf).ok().context("its first certificate is damaged")?;
         // Caddy knows more kinds of keys than this library, so only a proven mismatch counts.
-        let paired = CertifiedKey::from_der(vec![leaf.clone()], key, &ring::default_provider());
+        let paired = CertifiedKey::from_der(vec![leaf.clone()], key, &crypto_provider());
         let is_mismatched = matches!(paired, Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)));
         ensure!(!is_mismatched, "the key does not belong to the first certificate");
         Ok(Self { pem, validity, leaf })

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use quorate_host::host_tls::config_builder;
+use quorate_host::host_tls::crypto_provider;
 use quorate_model::front::FrontPair;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -30,7 +30,7 @@ pub(super) fn configure_client(pair: &FrontPair) -> anyhow::Result<Arc<ClientCon
 
 pub(super) fn configure_server(pair: &FrontPair) -> anyhow::Result<Arc<ServerConfig>> {
     let (roots, certificate, key) = parse_pair(pair)?;
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build()?;
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     Ok(Arc::new(builder.with_client_cert_verifier(verifier).with_single_cert(vec![certificate], key)?))

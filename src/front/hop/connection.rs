@@ -91,6 +91,10 @@ impl InstanceConnection {
     }
 
     /// The error gives the request back if no byte of it was sent.
+    #[expect(
+        clippy::result_large_err,
+        reason = "this passes on the result of hyper, whose answer is large too"
+    )]
     pub(super) async fn send(
         &mut self,
         request: Request<Upload>,

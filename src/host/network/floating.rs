@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::AddressFamily;
-use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
+use netlink_packet_route::address::{AddressAttribute, AddressCacheInfo, AddressFlags, AddressMessage};
 use quorate_model::address::{AddressLifetime, FloatingAddress, HostNetworks};
 use rustix::thread::{CapabilitySet, capabilities};
 
@@ -83,13 +83,13 @@ pub fn has_floating_address(ip: IpAddr) -> io::Result<bool> {
 /// The address has no subnet and is deprecated from the start, so the host never sends its own traffic from it. Duplicate
 /// detection is skipped, because it would keep an IPv6 address unusable for almost two seconds.
 pub fn set_floating_address(ip: IpAddr, link: NetworkInterface, lifetime: AddressLifetime) -> io::Result<()> {
-    let mut times = CacheInfo::default();
+    let mut times = AddressCacheInfo::default();
     times.ifa_valid = match lifetime {
         AddressLifetime::Forever => u32::MAX,
         AddressLifetime::Seconds(seconds) => seconds,
     };
-    let mut flags = AddressFlags::Noprefixroute;
-    flags.set(AddressFlags::Nodad, ip.is_ipv6());
+    let mut flags = AddressFlags::NoPrefixRoute;
+    flags.set(AddressFlags::NoDad, ip.is_ipv6());
     let mut message = build_message(ip, link.index);
     message.attributes.extend([
         AddressAttribute::CacheInfo(times),

@@ -6,7 +6,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::LazyLock;
 
-use netlink_packet_core::{Emitable, NLM_F_DUMP, NlasIterator, Parseable};
+use netlink_packet_core::{NLM_F_DUMP, NlasIterator, Parseable};
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
 use netlink_packet_route::link::{LinkFlags, LinkHeader, LinkLayerType};
 use quorate_model::address::{HostNetwork, MacAddress};
@@ -21,6 +21,8 @@ use super::netlink::call_kernel;
 pub(super) const OWN_METRIC: u32 = 7_001_007;
 /// More interfaces than this are not reported.
 const MAX_MACS: usize = 32;
+/// The size of `struct ifinfomsg`.
+const LINK_HEADER_BYTES: usize = 16;
 
 /// False before Linux 4.18, which drops the metric of an address. The form alone has to do there.
 static KEEPS_METRIC: LazyLock<bool> =
@@ -100,7 +102,7 @@ fn read_address(
     })?;
     let interface = name_of(header.index)?;
     let has_form = header.prefix_len == full_prefix(address)
-        && flags.contains(AddressFlags::Noprefixroute | AddressFlags::Deprecated);
+        && flags.contains(AddressFlags::NoPrefixRoute | AddressFlags::Deprecated);
     Some(InterfaceAddress {
         alias: label.filter(|label| *label != interface),
         interface,
@@ -109,7 +111,7 @@ fn read_address(
         prefix_length: header.prefix_len,
         // IPv6 uses the bit of a secondary address for a temporary one.
         is_transient: flags
-            .intersects(AddressFlags::Secondary | AddressFlags::Deprecated | AddressFlags::Dadfailed),
+            .intersects(AddressFlags::Secondary | AddressFlags::Deprecated | AddressFlags::DadFailed),
         is_floating: has_form && is_marked,
         is_unmarked: has_form && !is_marked,
         added_at,
@@ -126,7 +128,9 @@ pub struct NetworkInterface {
 }
 
 pub(crate) fn read_link(index: u32) -> io::Result<NetworkInterface> {
-    let body = call_kernel(libc::RTM_GETLINK, 0, &LinkHeader { index, ..LinkHeader::default() })?.concat();
+    let mut header = LinkHeader::default();
+    header.index = index;
+    let body = call_kernel(libc::RTM_GETLINK, 0, &header)?.concat();
     parse_link(&body)
 }
 
@@ -140,8 +144,8 @@ pub fn list_own_macs() -> io::Result<BTreeSet<MacAddress>> {
 
 /// Only the attributes that are needed are parsed, so that those of a newer kernel cannot cause an error.
 fn find_attribute(link: &[u8], kind: u16) -> Option<Vec<u8>> {
-    let mut attributes = NlasIterator::new(link.get(LinkHeader::default().buffer_len()..)?).flatten();
-    attributes.find(|it| it.kind() == kind).map(|it| it.value().to_vec())
+    let mut attributes = NlasIterator::new(link.get(LINK_HEADER_BYTES..)?).ok()?;
+    attributes.find(|it| it.kind_bare() == kind).map(|it| it.value().to_vec())
 }
 
 fn parse_link(body: &[u8]) -> io::Result<NetworkInterface> {

@@ -17,6 +17,6 @@ pub use floating::{
 pub(crate) use interfaces::{InterfaceAddress, list_interface_addresses, read_link};
 pub use interfaces::{NetworkInterface, list_own_macs};
 pub use namespace::within_network;
-pub use netlink::call_netlink;
+pub use netlink::{call_netlink, encode_request};
 pub use probe::ask_network;
 pub use socket_use::SocketUse;

@@ -3,8 +3,7 @@
 use std::io;
 
 use netlink_packet_core::{
-    Emitable, NLM_F_DUMP_INTR, NLM_F_MULTIPART, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer,
-    NetlinkHeader,
+    Emitable, NLM_F_DUMP_INTR, NLM_F_MULTIPART, NLM_F_REQUEST, NetlinkBuffer, NetlinkHeader,
 };
 use rustix::io::retry_on_intr;
 use rustix::net::{
@@ -19,8 +18,8 @@ const MAX_ATTEMPTS: usize = 8;
 
 /// Sends a request, and returns the bodies of the answers. A change needs the flag `NLM_F_ACK`.
 pub(super) fn call_kernel(kind: u16, flags: u16, body: &dyn Emitable) -> io::Result<Vec<Vec<u8>>> {
-    let mut bytes = vec![0; body.buffer_len()];
-    body.emit(&mut bytes);
+    let mut bytes = Vec::new();
+    body.emit(&mut bytes).map_err(io::Error::other)?;
     call_netlink(None, kind, flags, &bytes)
 }
 
@@ -31,15 +30,20 @@ pub fn call_netlink(
     flags: u16,
     body: &[u8],
 ) -> io::Result<Vec<Vec<u8>>> {
-    let mut header = NetlinkHeader::default();
-    let mut request = vec![0; header.buffer_len() + body.len()];
-    header.length = request.len() as u32;
-    header.message_type = kind;
-    header.flags = NLM_F_REQUEST | flags;
-    header.emit(&mut request);
-    request[header.buffer_len()..].copy_from_slice(body);
+    let request = encode_request(kind, flags, body)?;
     let answer = (0..MAX_ATTEMPTS).find_map(|_| exchange(protocol, &request).transpose());
     answer.unwrap_or_else(|| Err(io::Error::other("the kernel's list changes too quickly to be read")))
+}
+
+/// Returns the body with the header of a request before it.
+pub fn encode_request(kind: u16, flags: u16, body: &[u8]) -> io::Result<Vec<u8>> {
+    let length = (NetlinkHeader::LEN + body.len()) as u32;
+    let mut request = Vec::new();
+    NetlinkHeader::from_wire(length, kind, NLM_F_REQUEST | flags, 0, 0)
+        .emit(&mut request)
+        .map_err(io::Error::other)?;
+    request.extend(body);
+    Ok(request)
 }
 
 /// Returns `None` if a listing changed while it was read. It may then lack an address that is still there.
@@ -52,11 +56,11 @@ fn exchange(protocol: Option<Protocol>, request: &[u8]) -> io::Result<Option<Vec
         let (count, _) = retry_on_intr(|| recv(&socket, &mut buffer[..], RecvFlags::empty()))?;
         let mut rest = &buffer[..count];
         while !rest.is_empty() {
-            let message = NetlinkBuffer::new_checked(rest).map_err(io::Error::other)?;
+            let message = NetlinkBuffer::new(rest).map_err(io::Error::other)?;
             if message.flags() & NLM_F_DUMP_INTR != 0 {
                 return Ok(None);
             }
-            if [NLMSG_DONE, NLMSG_ERROR].contains(&message.message_type()) {
+            if [libc::NLMSG_DONE, libc::NLMSG_ERROR].contains(&message.message_type().into()) {
                 return match message.payload().first_chunk().copied().map_or(0, i32::from_ne_bytes) {
                     0.. => Ok(Some(bodies)),
                     code => Err(io::Error::from_raw_os_error(-code)),

@@ -5,8 +5,9 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST, NLMSG_ERROR, NetlinkBuffer};
+use netlink_packet_core::{NLM_F_ACK, NetlinkBuffer};
 use quorate_host::clone_network::{NAME_SERVER, SealId};
+use quorate_host::network::encode_request;
 use rustix::io::Errno;
 use rustix::net::netlink::NETFILTER;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
@@ -52,8 +53,7 @@ impl RefusalLog {
     pub(super) fn open(id: &SealId) -> io::Result<Self> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, Some(NETFILTER))?;
-        let mut request = vec![0; NETLINK_HEADER_BYTES];
-        request.extend([[0, 0], id.log_group().to_be_bytes()].as_flattened());
+        let mut request = [[0, 0], id.log_group().to_be_bytes()].concat();
         push_attribute(&mut request, CONFIG_COMMAND, &[BIND]);
         push_attribute(
             &mut request,
@@ -61,16 +61,12 @@ impl RefusalLog {
             &[&LOGGED_BYTES.to_be_bytes()[..], &[COPY_PACKET, 0]].concat(),
         );
         push_attribute(&mut request, CONFIG_TIMEOUT, &GATHER_TIME.to_be_bytes());
-        let length = request.len() as u32;
-        let mut header = NetlinkBuffer::new(&mut request);
-        header.set_length(length);
-        header.set_message_type(CONFIGURE);
-        header.set_flags(NLM_F_REQUEST | NLM_F_ACK);
-        send(&socket, &request, SendFlags::empty())?;
+        send(&socket, &encode_request(CONFIGURE, NLM_F_ACK, &request)?, SendFlags::empty())?;
         // The kernel has answered by the time that the request is sent.
         let mut answer = [0; 256];
         recv(&socket, &mut answer[..], RecvFlags::empty())?;
-        let is_verdict = NetlinkBuffer::new(&answer).message_type() == NLMSG_ERROR;
+        let is_verdict =
+            NetlinkBuffer::new(&answer).is_ok_and(|it| i32::from(it.message_type()) == libc::NLMSG_ERROR);
         match read_bytes(&answer, NETLINK_HEADER_BYTES).map(i32::from_ne_bytes) {
             Some(code @ ..0) if is_verdict => Err(io::Error::from_raw_os_error(-code)),
             _ => Ok(Self(socket)),
@@ -88,7 +84,7 @@ impl RefusalLog {
                 Err(Errno::NOBUFS | Errno::INTR) => continue,
                 Err(_) => break,
             };
-            while let Ok(message) = NetlinkBuffer::new_checked(rest) {
+            while let Ok(message) = NetlinkBuffer::new(rest) {
                 packets.extend(parse_message(message.payload()).filter(|_| message.message_type() == PACKET));
                 rest = rest.get((message.length() as usize).next_multiple_of(4)..).unwrap_or_default();
             }

@@ -26,7 +26,7 @@ pub(crate) async fn hide_idle_slots(context: Arc<NodeContext>) {
         seen_jobs = state.jobs.clone();
         if may_hide_deleted && revealed_at.is_none_or(|at: Instant| at.elapsed() >= reveal_gap) {
             may_hide_deleted = guard.reveal_slots().await.is_err();
-            revealed_at = Some(Instant::now()).filter(|_| !may_hide_deleted);
+            revealed_at = (!may_hide_deleted).then(Instant::now);
         }
         let idle = if state.jobs.is_empty() {
             Vec::new()

@@ -38,12 +38,12 @@ pub(crate) fn append_lines(path: &Path, lines: &str) -> io::Result<File> {
     let _in_use = lock_audit_file();
     let mut file = open_private(path, OpenOptions::new().create(true).read(true).append(true))?;
     let length = file.metadata()?.len();
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     if length > 0 {
         file.read_exact_at(&mut last, length - 1)?;
     }
     // A power loss may have cut the last line short.
-    let separator = if last == [b'\n'] { "" } else { "\n" };
+    let separator = if last == *b"\n" { "" } else { "\n" };
     let written = file.write_all(format!("{separator}{lines}").as_bytes());
     written.inspect_err(|_| drop(file.set_len(length)))?;
     Ok(file)

@@ -111,7 +111,7 @@ fn move_segment(dir: &Path, tree: &SledTree, segment: Segment) -> Result<(), Raf
 
 pub fn encode_changes(changes: &[LogChange]) -> Vec<u8> {
     // Serialising plain data into memory cannot fail.
-    postcard::to_extend(changes, vec![RECORD_VERSION]).unwrap_or_default()
+    quorate_model::encoding::append_encoded(vec![RECORD_VERSION], changes).unwrap_or_default()
 }
 
 /// The changes in a record; `None` if it cannot be read. A record without content has no changes.

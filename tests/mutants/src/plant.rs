@@ -194,12 +194,15 @@ impl<'ast> Visit<'ast> for PlaceFinder<'_> {
     }
 
     fn visit_arm(&mut self, arm: &'ast syn::Arm) {
-        let guard = arm.guard.as_ref().map(|(_, guard)| self.source.range(guard.span()));
+        let (pattern, guard) = match &arm.pat {
+            syn::Pat::Guard(guarded) => (&*guarded.pat, Some(self.source.range(guarded.guard.span()))),
+            pattern => (pattern, None),
+        };
         if let Some(guard) = &guard {
             self.add_edit("MatchArmGuard", guard.start, guard.clone(), Place::Guard);
         }
         let begin = self.source.range(arm.span()).start;
-        let pattern_end = self.source.range(arm.pat.span()).end;
+        let pattern_end = self.source.range(pattern.span()).end;
         let end = guard.as_ref().map_or(pattern_end, |guard| guard.end);
         self.add_edit("MatchArm", begin, begin..end, Place::Arm { pattern_end, guard });
         visit::visit_arm(self, arm);

@@ -61,7 +61,7 @@ fn main() {
         println!("{}: {} entries, {} bytes of State", log.name, log.entries.len(), log.stored.len());
         released.logs.push(log);
     }
-    let bytes = postcard::to_stdvec(&released).expect("it is plain data");
+    let bytes = postcard::to_vec(&released).expect("it is plain data");
     println!("{} proposals, {} bytes in all", released.proposals.len(), bytes.len());
     fs::write(folder.join("released.log"), bytes).expect("the log is written");
 }

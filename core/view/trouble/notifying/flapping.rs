@@ -74,7 +74,7 @@ impl FallMemory {
     pub fn find_flaps(&self, topic: &AlertTopic, spell: &TopicSpell) -> Option<(usize, WallMs)> {
         let falls = self.0.get(topic).filter(|falls| falls.is_continued_by(spell))?;
         let count = falls.count + usize::from(!falls.has(spell));
-        Some((count, falls.spans.first()?.from)).filter(|_| count >= FLAPPING_FALLS)
+        (count >= FLAPPING_FALLS).then_some((count, falls.spans.first()?.from))
     }
 
     /// True if the newest fall is the first of a new version.
