@@ -191,7 +191,7 @@ run_form() { # ARGUMENT..
     "site laptop")
       QUORATE_ROWS=$(IFS=, && echo "$*")
       export QUORATE_ROWS
-      [[ $QUORATE_ROWS != guides && $QUORATE_ROWS != guides,*upgrade* ]] || find_release last
+      [[ $QUORATE_ROWS != guides && $QUORATE_ROWS != hold && $QUORATE_ROWS != guides,*upgrade* ]] || find_release last
       ;;
     "site front" | "site clones") export QUORATE_ROWS="$*" ;;
     stack-edits) QUORATE_CASES=$((size * 100)) run_tests cluster::stack_edits:: ordinary ;;

@@ -5,6 +5,7 @@ It runs on the client's network, with ../year in PYTHONPATH. An empty list means
 `grow` imply `join`. A run continues after a find in any part but `start` and `join`.
 
 The list `guides,NAME,..` follows whole guides instead. That run continues after wrong output, but not after a failed command.
+The list `hold` leaves the guides to a person.
 """
 
 import contextlib
@@ -13,6 +14,7 @@ import sys
 import traceback
 
 import transcript
+from by_hand import hold
 from growth import join, lose_first_host
 from guides import choose_guides, follow_guide
 from hosts import Failure, say
@@ -43,6 +45,9 @@ def choose_parts(named: str) -> list[str]:
 def main() -> None:
     assert not doctest.testmod(transcript).failed, "the comparison is broken"
     guides, parts_folder, named = sys.argv[1:]
+    if named == "hold":
+        hold(prepare_reader(guides, parts_folder))
+        return
     first, *others = named.split(",")
     follows_guides = first == "guides"
     chosen = choose_guides(others) if follows_guides else choose_parts(named)
