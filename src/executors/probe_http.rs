@@ -141,7 +141,8 @@ async fn send_request(
         request = request.header("host", address.to_string());
     }
     for (name, value) in &options.headers {
-        request = request.header(name, value);
+        // As text, only ASCII would be accepted.
+        request = request.header(name, value.as_bytes());
     }
     let request = request.body(String::new()).map_err(|error| error.to_string())?;
     let (answer, _connection) =
@@ -170,6 +171,26 @@ mod tests {
             assert!(explains_tls(text.as_bytes()), "{text}");
         }
         assert!(!explains_tls(b"Invalid host header"));
+    }
+
+    #[tokio::test]
+    async fn a_header_that_is_not_ascii_is_sent_as_it_was_written() {
+        use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+        let (client, server) = tokio::io::duplex(1024);
+        let serving = tokio::spawn(async move {
+            let mut server = BufReader::new(server);
+            let mut head = String::new();
+            while !head.ends_with("\r\n\r\n") && server.read_line(&mut head).await.unwrap() > 0 {}
+            server.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+            head
+        });
+        let options = HttpOptions {
+            headers: [("shop".to_owned(), "Café".to_owned())].into(),
+            ..HttpOptions::default()
+        };
+        send_request(Box::new(client), &"127.0.0.1:80".parse().unwrap(), "/", &options).await.unwrap();
+        assert!(serving.await.unwrap().contains("shop: Café\r\n"));
     }
 
     #[test]

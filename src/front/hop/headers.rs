@@ -112,7 +112,7 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(FORWARDED_FOR, peer.parse().unwrap());
-            headers.insert(CHAIN_HEADER, chain.parse().unwrap());
+            headers.insert(CHAIN_HEADER, HeaderValue::from_bytes(chain.as_bytes()).unwrap());
             assert_eq!(identify_visitor(&mut headers, &trusted), expected.parse().ok());
             assert_eq!(Vec::from_iter(headers.values()), [expected; 2]);
         }

@@ -1,5 +1,6 @@
 //! The answers that the front gives itself.
 
+use hyper::Uri;
 use hyper::body::Bytes;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::{Response, StatusCode};
@@ -83,10 +84,7 @@ impl FrontAnswer {
         *response.status_mut() = status;
         let headers = response.headers_mut();
         if let Self::Redirect(name) = &self {
-            let path =
-                visit.uri.path_and_query().map(|path| path.as_str()).filter(|path| path.starts_with('/'));
-            let location = HeaderValue::try_from(format!("https://{name}{}", path.unwrap_or("/")));
-            headers.extend(location.ok().map(|location| (LOCATION, location)));
+            headers.extend(make_location(name, &visit.uri).map(|location| (LOCATION, location)));
         } else {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
             headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -106,5 +104,22 @@ impl FrontAnswer {
             _ => visit.set_answer(status, AnswerSource::Front),
         }
         response.map(|()| Download::of_front(body, visit))
+    }
+}
+
+/// The same path and query under another name. Some clients do not escape what is not ASCII.
+fn make_location(name: &str, uri: &Uri) -> Option<HeaderValue> {
+    let path = uri.path_and_query().map(|path| path.as_str()).filter(|path| path.starts_with('/'));
+    HeaderValue::from_bytes(format!("https://{name}{}", path.unwrap_or("/")).as_bytes()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_redirect_keeps_a_path_that_is_not_ascii() {
+        let location = make_location("shop.example", &"/menü?q=café".parse().unwrap()).unwrap();
+        assert_eq!(location.as_bytes(), "https://shop.example/menü?q=café".as_bytes());
     }
 }

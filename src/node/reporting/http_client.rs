@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::StreamExt;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, RETRY_AFTER, USER_AGENT};
-use http::{Method, Response, StatusCode};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, RETRY_AFTER, USER_AGENT};
+use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use percent_encoding::percent_decode_str;
 use quorate_host::host_tls::{connect_tls, verifying_config};
@@ -116,13 +116,13 @@ fn encode_login(url: &Url) -> Option<String> {
     (login != ":").then(|| BASE64_STANDARD.encode(Vec::from_iter(percent_decode_str(&login))))
 }
 
-async fn send_request(
+fn build_request(
     method: Method,
+    url: &Url,
     target: &HttpTarget,
     body: String,
-) -> anyhow::Result<(Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>)> {
-    let url = Url::parse(&target.url.0).context("its URL cannot be read")?;
-    let mut request = http::Request::builder()
+) -> anyhow::Result<Request<String>> {
+    let mut request = Request::builder()
         .method(method)
         .uri(&url[Position::BeforePath..Position::AfterQuery])
         .header(HOST, &url[Position::BeforeHost..Position::AfterPort])
@@ -131,12 +131,25 @@ async fn send_request(
     if !request.body().is_empty() {
         request.headers_mut().insert(CONTENT_TYPE, "application/json".parse()?);
     }
-    if let Some(login) = encode_login(&url) {
+    if let Some(login) = encode_login(url) {
         request.headers_mut().insert(AUTHORIZATION, format!("Basic {login}").parse()?);
     }
     for (name, value) in &target.headers {
-        request.headers_mut().insert(name.parse::<HeaderName>()?, value.0.parse()?);
+        // As text, only ASCII would be accepted.
+        request
+            .headers_mut()
+            .insert(name.parse::<HeaderName>()?, HeaderValue::from_bytes(value.0.as_bytes())?);
     }
+    Ok(request)
+}
+
+async fn send_request(
+    method: Method,
+    target: &HttpTarget,
+    body: String,
+) -> anyhow::Result<(Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>)> {
+    let url = Url::parse(&target.url.0).context("its URL cannot be read")?;
+    let request = build_request(method, &url, target, body)?;
     let host = url.host_str().context("its URL has no host")?.trim_matches(['[', ']']);
     let stream = TcpStream::connect((host, url.port_or_known_default().unwrap_or_default())).await?;
     let stream: Box<dyn Connection> = match url.scheme() {
@@ -155,6 +168,16 @@ mod tests {
     use quorate_model::config::HiddenText;
 
     use super::*;
+
+    #[test]
+    fn a_header_that_is_not_ascii_is_sent_as_it_was_written() {
+        let target = HttpTarget {
+            url: HiddenText("http://127.0.0.1/hook".to_owned()),
+            headers: vec![("Team".to_owned(), HiddenText("Büro".to_owned()))],
+        };
+        let request = build_request(Method::POST, &target.url.0.parse().unwrap(), &target, String::new());
+        assert_eq!(request.unwrap().headers()["team"].as_bytes(), "Büro".as_bytes());
+    }
 
     #[test]
     fn a_response_that_repeats_the_request_reveals_no_secret() {
