@@ -1,5 +1,7 @@
 """Holds the laptop and one empty server for a person who follows the guides. laptop.sh is that person's side."""
 
+import os
+
 import scenes
 from hosts import SHARED, Failure, await_true, say
 from internet import FOR_THE_SITE
@@ -31,6 +33,7 @@ def answer(reader: Reader, request: str) -> str:
 
 def hold(reader: Reader) -> None:
     scenes.begin_with_one_server(reader)
+    (SHARED / "laptop.pid").write_text(str(os.getpid()))
     say(f"== the site is held: {SHARED}/laptop/laptop.sh help")
     for written, used in FOR_THE_SITE.items():
         say(f"where a guide has `{written}`, write `{used}`")

@@ -12,10 +12,14 @@ set -euo pipefail
 shared=$(realpath "$(dirname "$0")/..")
 folder=${shared%/*}
 
+fail() { echo "laptop.sh: $*" >&2; exit 2; }
+
 case ${1:-help} in
   run)
-    home=$folder/laptop
-    exec "$shared/site.sh" outside env -i -C "$folder/shop" HOME="$home" PATH="$home/bin" GIT_CONFIG_NOSYSTEM=1 \
+    home=$folder/laptop pid=$(<"$shared/laptop.pid")
+    # A process id can be reused, so the line enters only the network of the script that holds this site.
+    grep -qsF "${folder##*/}/shared/laptop/main.py" "/proc/$pid/cmdline" || fail "the site is not held"
+    exec nsenter -t "$pid" -n env -i -C "$folder/shop" HOME="$home" PATH="$home/bin" GIT_CONFIG_NOSYSTEM=1 \
       /bin/bash -c "${2:?name the line}"
     ;;
   folder) echo "$folder/shop" ;;
@@ -24,7 +28,7 @@ case ${1:-help} in
     rm -f "$shared/laptop-answer"
     echo "$*" >"$shared/laptop-request"
     until [ -e "$shared/laptop-answer" ]; do
-      [ "$SECONDS" -lt 900 ] || { echo "laptop.sh: the site does not respond" >&2 && exit 2; }
+      [ "$SECONDS" -lt 900 ] || fail "the site does not respond"
       sleep 0.2
     done
     cat "$shared/laptop-answer"
