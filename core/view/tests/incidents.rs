@@ -401,6 +401,23 @@ fn the_silence_of_a_project_covers_its_services() {
 }
 
 #[test]
+fn an_outage_within_a_silence_is_not_reported_when_the_silence_is_lifted() {
+    let mut node = WatchingNode::new();
+    let silence = quorate_state::incident::Silence {
+        until: WallMs(u64::MAX),
+        by: String::new(),
+        reason: String::new(),
+    };
+    node.view.cluster.silences.insert("service/web".to_owned(), silence);
+    node.set_down("web", true);
+    assert_eq!(node.watch(55), []);
+    node.set_down("web", false);
+    node.watch(1);
+    node.view.cluster.silences.clear();
+    assert_eq!(node.watch(200), []);
+}
+
+#[test]
 fn a_recovery_waits_for_no_other_and_the_next_fall_is_told() {
     let mut node = WatchingNode::new();
     node.set_down("web", true);

@@ -54,8 +54,10 @@ pub(crate) struct TopicSpell {
     pub spans_blackout: bool,
     /// True if an earlier occurrence had been over for the whole delay when this one began.
     pub is_relapse: bool,
-    /// True if it needs no report afterwards, because it was told or silenced, or concerned only this node.
+    /// True if it needs no report afterwards, because it was told, or concerned only this node.
     is_settled: bool,
+    /// True if a silence covered it when it was last present. Lifting the silence afterwards brings no report.
+    was_silenced: bool,
 }
 
 impl TopicSpell {
@@ -73,6 +75,7 @@ impl TopicSpell {
             spans_blackout: false,
             is_relapse: false,
             is_settled: false,
+            was_silenced: false,
         }
     }
 
@@ -88,7 +91,7 @@ impl TopicSpell {
     /// True for an outage or a loss of the quorum that has ended, and of which nobody has heard.
     pub fn was_missed(&self, topic: &AlertTopic, after: Millis) -> bool {
         let is_outage = matches!(topic.aspect, AlertAspect::Quorum | AlertAspect::Outage(_));
-        is_outage && !self.is_present && !self.is_settled && self.has_lasted(after)
+        is_outage && !self.is_present && !self.is_settled && !self.was_silenced && self.has_lasted(after)
     }
 }
 
@@ -286,6 +289,7 @@ impl TopicWatch {
             spell.absent = Millis(0);
             spell.spans_blackout |= is_blackout;
             spell.is_settled = false;
+            spell.was_silenced = false;
         }
         if is_blackout {
             self.blackout = Some((before, Millis(0)));
@@ -304,6 +308,9 @@ impl TopicWatch {
         self.falls.forget_old(view.at, |topic| ledger.find_topic(topic).is_some());
         let after = self.after;
         self.spells.retain(|topic, spell| {
+            if spell.is_present {
+                spell.was_silenced = find_silence(view, &topic.key).is_some();
+            }
             if spell.absent == Millis(0) || ledger.find_topic(topic).is_some() {
                 return true;
             }
