@@ -240,7 +240,7 @@ async fn delete_one(
         && output == OutputFormat::Table
         && let Some(data) = describe_deletion(view, &name)
     {
-        print(&format!("{data}; `quorate delete {service} --purge` erases it\n"))?;
+        print(&format!("{data}; `quorate delete {service} --purge` erases its data now\n"))?;
     }
     if wait.wait {
         wait::wait_for_goal(client, wait, WaitGoal::Gone(service.to_owned()), revision).await?;

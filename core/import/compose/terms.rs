@@ -8,7 +8,7 @@ const NAMES: [(&str, &str); 22] = [
     ("project_database", "database under x-quorate"),
     ("uses_database", "database under x-quorate"),
     ("executor", "the kind"),
-    ("labels", "host or empty under x-quorate"),
+    ("labels", "the key `host` or `empty` under x-quorate"),
     ("placement", "deploy.placement"),
     ("resources", "the reservations"),
     ("route", "the route's keys under x-quorate"),
