@@ -32,7 +32,9 @@ def answer(reader: Reader, request: str) -> str:
 
 
 def hold(reader: Reader) -> None:
-    scenes.begin_with_one_server(reader)
+    reader.rent(1)
+    reader.publish_names()
+    reader.laptop.run("git init -q -b main")
     (SHARED / "laptop.pid").write_text(str(os.getpid()))
     say(f"== the site is held: {SHARED}/laptop/laptop.sh help")
     for written, used in FOR_THE_SITE.items():
