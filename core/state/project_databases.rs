@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::{GroupName, ServiceName, SlotId};
-use quorate_model::project_database::{DatabaseVersion, ProjectDatabase};
+use quorate_model::project_database::ProjectDatabase;
 use quorate_model::spec::{ServiceRole, ServiceSpec};
 
 use crate::plan_report::{DatabaseWait, RotationWait};
@@ -139,17 +139,10 @@ impl State {
                     && self.find_clone_of(&slot.service).is_none()
                     && self.find_backups(&slot).is_some_and(|it| !it.backups.is_empty())
             });
-            let keeps_first = self.keeps_first_database(&project);
-            DatabaseWait::Missing { project, server, name, has_backups, keeps_first }
+            DatabaseWait::Missing { project, server, name, has_backups }
         } else {
             DatabaseWait::Preparing { server, name }
         }
-    }
-
-    /// True if the server protects a replaced database under the name that an empty one would get.
-    pub(crate) fn keeps_first_database(&self, project: &GroupName) -> bool {
-        let versions = project.name_whole().and_then(|owner| self.database_versions.get(&owner));
-        versions.is_some_and(|it| it.is_protected(DatabaseVersion::First))
     }
 
     /// Set if the stack is deployed again after its deletion, and gets its database back with its first start.

@@ -164,8 +164,7 @@ impl EntryApplier<'_> {
         // An empty database becomes the version `first`, and the server lets it replace no other of that name.
         let versions = project.name_whole().and_then(|owner| self.state.database_versions.get(&owner));
         let first = DatabaseVersion::First;
-        if self.state.keeps_first_database(project) || versions.is_some_and(|it| it.given_up.contains(&first))
-        {
+        if versions.is_some_and(|it| it.is_protected(first) || it.given_up.contains(&first)) {
             return Err(refused(
                 format!("{} still keeps the replaced database {first} of {project}", record.wanted.server),
                 format!(

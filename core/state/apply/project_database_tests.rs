@@ -208,8 +208,6 @@ fn a_missing_database_is_replaced_by_an_empty_one_only_on_request() {
     );
     cluster.state.database_versions.insert(stack.clone(), versions);
     cluster.refused(steer(DatabaseAction::CreateEmpty));
-    let advice = cluster.find_web_wait().unwrap().to_string();
-    assert!(advice.ends_with("--keep") && !advice.contains("--empty-database"), "{advice}");
     cluster.state.database_versions.update(&stack, |versions| versions.replaced.clear());
     cluster.ok(steer(DatabaseAction::CreateEmpty));
     assert_eq!(cluster.do_duties()[0], provide(DatabaseOrigin::New));

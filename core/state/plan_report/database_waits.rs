@@ -22,8 +22,8 @@ worded! {
         Preparing { server: ServiceName, name: DatabaseName } => "{server} is preparing the database {name}";
         Purging { server: ServiceName, name: DatabaseName } =>
             "{server} first erases the earlier database {name}, which was purged";
-        Missing { project: GroupName, server: ServiceName, name: DatabaseName, has_backups: bool, keeps_first: bool }
-            where way = advise_on_loss(project, *has_backups, *keeps_first) =>
+        Missing { project: GroupName, server: ServiceName, name: DatabaseName, has_backups: bool }
+            where way = advise_on_loss(project, *has_backups) =>
             "{server} no longer has the database {name}. {way}";
         Fault(explanation: FaultExplanation) => "{explanation}";
     }
@@ -48,21 +48,18 @@ impl DatabaseWait {
     }
 }
 
-fn advise_on_loss(project: &GroupName, has_backups: bool, keeps_first: bool) -> Advice {
-    let slot = ServiceName::of_stack(project.as_str()).ok().map(|stack| stack.first_slot());
-    let restore = slot.clone().map(|slot| Act::Restore(slot, WantedBackup::Latest));
-    let (empty, how) = match slot.filter(|_| keeps_first) {
-        Some(slot) => (Act::KeepData(slot), ", first erase the replaced data that are still kept"),
-        None => (Act::SteerDatabase(project.clone(), DatabaseAction::CreateEmpty), ""),
-    };
+fn advise_on_loss(project: &GroupName, has_backups: bool) -> Advice {
+    let stack = ServiceName::of_stack(project.as_str()).ok();
+    let restore = stack.map(|stack| Act::Restore(stack.first_slot(), WantedBackup::Latest));
+    let empty = Act::SteerDatabase(project.clone(), DatabaseAction::CreateEmpty);
     if !has_backups {
-        let words = format!("{project} has no backups. To continue with an empty database{how}: {empty}");
+        let words = format!("{project} has no backups. To continue with an empty database: {empty}");
         return Advice::new(words, empty.list_acts());
     }
     Advice::new(
         format_args!(
             "To restore the project from its backup: quorate state {project} --restore latest. To continue with an empty \
-             database{how}: {empty}"
+             database: {empty}"
         ),
         restore.into_iter().chain(empty.list_acts()).collect(),
     )
