@@ -6,8 +6,9 @@ mkdir -p "$1"
 mount -t tmpfs own "$1"
 mkdir "$1"/{upper,work}
 mount -t overlay etc -o "lowerdir=/etc,upperdir=$1/upper,workdir=$1/work" /etc
+# An engine creates its folder at its first start, and all hosts would then share that.
 for folder in /run /var/lib/{docker,containers,cni}; do
-  [ ! -d "$folder" ] || mount -t tmpfs -o mode=755 own "$folder"
+  mount --mkdir -t tmpfs -o mode=755 own "$folder"
 done
 echo '127.0.0.1 localhost' >/etc/hosts
 rm -f /etc/resolv.conf
