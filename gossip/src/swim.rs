@@ -125,32 +125,32 @@ struct SwimCodec {
 
 /// Why a part of a SWIM packet cannot be written or read.
 #[derive(Debug, thiserror::Error)]
-enum CodecError {
+enum PacketError {
     #[error("the packet is full")]
     Full,
     #[error("the packet is damaged")]
     Damaged,
 }
 
-fn write_value(value: &impl Serialize, mut to: impl BufMut) -> Result<(), CodecError> {
+fn write_value(value: &impl Serialize, mut to: impl BufMut) -> Result<(), PacketError> {
     let bytes = encode(value);
     if bytes.len() > to.remaining_mut() {
-        return Err(CodecError::Full);
+        return Err(PacketError::Full);
     }
     to.put_slice(&bytes);
     Ok(())
 }
 
 /// foca hands in slices, so the first chunk is everything.
-fn read_value<T: DeserializeOwned>(mut from: impl Buf) -> Result<T, CodecError> {
-    let (value, rest) = postcard::take_from_bytes(from.chunk()).map_err(|_| CodecError::Damaged)?;
+fn read_value<T: DeserializeOwned>(mut from: impl Buf) -> Result<T, PacketError> {
+    let (value, rest) = postcard::take_from_bytes(from.chunk()).map_err(|_| PacketError::Damaged)?;
     let used = from.chunk().len() - rest.len();
     from.advance(used);
     Ok(value)
 }
 
 impl foca::Codec<PeerIdentity> for SwimCodec {
-    type Error = CodecError;
+    type Error = PacketError;
 
     fn encode_header(&mut self, header: &Header<PeerIdentity>, to: impl BufMut) -> Result<(), Self::Error> {
         let message = SwimMessage::from(&header.message);
