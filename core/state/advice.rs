@@ -8,6 +8,7 @@ use std::ops::Deref;
 
 use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{GroupName, NodeId, OperationId, ServiceName, SlotId, Token, Version};
+use quorate_model::project_database::DatabaseVersion;
 use quorate_model::spec::RefusedKey;
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +55,8 @@ pub enum Act {
     Restore(SlotId, WantedBackup),
     StartEmpty(SlotId),
     KeepData(SlotId),
+    /// Starts a stack on a replaced version of its database, with its present files.
+    UseDatabase(SlotId, DatabaseVersion),
     /// Lets a release keep running on data that do not have its steps.
     AcceptSteps(SlotId),
     SteerDatabase(GroupName, DatabaseAction),
@@ -100,6 +103,7 @@ impl fmt::Display for Act {
             Self::Restore(slot, wanted) => format!("state {slot} --restore {wanted}"),
             Self::StartEmpty(slot) => format!("state {slot} --empty"),
             Self::KeepData(slot) => format!("state {slot} --keep"),
+            Self::UseDatabase(slot, version) => format!("state {slot} --use-database {version}"),
             Self::AcceptSteps(slot) => format!("state {slot} --accept-steps"),
         };
         write!(f, "quorate {arguments}")

@@ -49,6 +49,7 @@ mod invariants;
 mod jobs;
 mod level;
 mod lifted_deadlines;
+mod missing_databases;
 mod node_kinds;
 mod node_slots;
 mod one_offs;

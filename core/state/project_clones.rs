@@ -25,7 +25,9 @@ use quorate_model::units::{Millis, WallMs};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::command::{CloneOrder, Command, ReleaseOrder};
-use crate::{CloneStage, ProjectClone, Rejection, Release, ReleaseFate, ServiceRecord, State};
+use crate::{
+    CloneStage, DatabasePresence, ProjectClone, Rejection, Release, ReleaseFate, ServiceRecord, State,
+};
 
 /// The ports of the clones' PostgreSQLs. They lie below the automatic ports.
 const SERVER_PORTS: std::ops::Range<u16> = 15_000..16_000;
@@ -154,6 +156,12 @@ impl State {
             format!("{name} is a clone, and starts only with the data of {original}"),
             format!("to make it anew, run `quorate deploy --name {name} --data-from {original} --refresh`"),
         ))
+    }
+
+    /// True if this project is a clone that began with the data of its original, and its server no longer has the database.
+    pub fn has_clone_lost_database(&self, name: &GroupName) -> bool {
+        self.project_clones.get(name).is_some_and(|clone| clone.order.data != CloneData::Nothing)
+            && self.project_databases.get(name).is_some_and(|it| it.presence == DatabasePresence::Missing)
     }
 
     /// Returns the command that makes the clone, or deploys another release to it.

@@ -132,14 +132,10 @@ impl State {
             DatabaseWait::Fault(record.explain_fault(fault))
         } else if record.tenure == DatabaseTenure::Purging {
             DatabaseWait::Purging { server, name }
+        } else if record.presence == DatabasePresence::Missing && self.awaits_restored_database(&project) {
+            DatabaseWait::Restoring { project, server, name }
         } else if record.presence == DatabasePresence::Missing {
-            let stack = project.name_whole().map(|owner| owner.first_slot());
-            let has_backups = stack.is_some_and(|slot| {
-                self.backup_policy(&slot).is_some()
-                    && self.find_clone_of(&slot.service).is_none()
-                    && self.find_backups(&slot).is_some_and(|it| !it.backups.is_empty())
-            });
-            DatabaseWait::Missing { project, server, name, has_backups }
+            DatabaseWait::Missing { server, name, advice: self.advise_on_missing_database(&project) }
         } else {
             DatabaseWait::Preparing { server, name }
         }

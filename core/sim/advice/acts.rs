@@ -3,7 +3,7 @@
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
 use quorate_model::named::Names;
 use quorate_state::command::{
-    Command, DEFAULT_IN_FLIGHT, DataChange, HoldChange, PrimaryChange, SwitchRequest,
+    Command, DEFAULT_IN_FLIGHT, DataChange, DatabaseChange, HoldChange, PrimaryChange, SwitchRequest,
 };
 use quorate_state::{Act, State};
 
@@ -168,6 +168,9 @@ fn build_command(act: Act, state: &State, hosts: &[SimHost]) -> Option<Command> 
         Act::Restore(slot, wanted) => Command::ChangeData(slot, DataChange::Restore(wanted)),
         Act::StartEmpty(slot) => Command::ChangeData(slot, DataChange::StartEmpty),
         Act::KeepData(slot) => Command::ChangeData(slot, DataChange::KeepCurrent),
+        Act::UseDatabase(slot, version) => {
+            Command::ChangeData(slot, DataChange::ChangeDatabase(DatabaseChange::Use(version)))
+        }
         Act::AcceptSteps(slot) => Command::ChangeData(slot, DataChange::AcceptSteps),
     })
 }
@@ -204,8 +207,11 @@ pub(super) fn find_kind(act: &Act) -> CoverageEvent {
         | Act::Migrate(..)
         | Act::MigrateService(_)
         | Act::Cancel(_) => CoverageEvent::AdviceOnOperations,
-        Act::UseCopy(..) | Act::Restore(..) | Act::StartEmpty(_) | Act::KeepData(_) | Act::AcceptSteps(_) => {
-            CoverageEvent::AdviceOnData
-        }
+        Act::UseCopy(..)
+        | Act::Restore(..)
+        | Act::StartEmpty(_)
+        | Act::KeepData(_)
+        | Act::UseDatabase(..)
+        | Act::AcceptSteps(_) => CoverageEvent::AdviceOnData,
     }
 }

@@ -123,6 +123,7 @@ fn find_data(act: &Act, world: &SimWorld) -> Option<AdvisedData> {
     | Act::Restore(slot, _)
     | Act::StartEmpty(slot)
     | Act::KeepData(slot)
+    | Act::UseDatabase(slot, _)
     | Act::AcceptSteps(slot)) = act
     else {
         return None;

@@ -161,16 +161,26 @@ impl EntryApplier<'_> {
                 "only a missing database is replaced by an empty one",
             ));
         }
-        // An empty database becomes the version `first`, and the server lets it replace no other of that name.
-        let versions = project.name_whole().and_then(|owner| self.state.database_versions.get(&owner));
-        let first = DatabaseVersion::First;
-        if versions.is_some_and(|it| it.is_protected(first) || it.given_up.contains(&first)) {
+        // A proof or a rehearsal would pass on an empty database.
+        if self.state.has_clone_lost_database(project) {
             return Err(refused(
-                format!("{} still keeps the replaced database {first} of {project}", record.wanted.server),
-                format!(
-                    "return to it with `quorate state {project} --use-database {first}`, or first erase it with \
-                     `quorate state {project} --keep`"
-                ),
+                format!("{project} is a clone, and runs only on the database of its original"),
+                "make the clone again once it has been erased",
+            ));
+        }
+        // An empty database becomes the version `first`, and the server lets it replace no other of that name.
+        let (server, first) = (&record.wanted.server, DatabaseVersion::First);
+        if self.state.keeps_first_database(project) {
+            return Err(refused(
+                format!("{server} still keeps the replaced database {first} of {project}"),
+                self.state.advise_on_missing_database(project),
+            ));
+        }
+        let versions = project.name_whole().and_then(|owner| self.state.database_versions.get(&owner));
+        if versions.is_some_and(|it| it.given_up.contains(&first)) {
+            return Err(refused(
+                format!("{server} is still erasing the replaced database {first} of {project}"),
+                "try again in a minute",
             ));
         }
         record.origin = DatabaseOrigin::New;

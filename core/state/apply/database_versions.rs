@@ -207,9 +207,8 @@ impl EntryApplier<'_> {
         if self.state.find_database_versions(slot).is_none_or(|record| !record.is_protected(version)) {
             return Err(refused(format!("{stack} has no replaced database {version}"), remedy));
         }
-        let is_busy =
-            self.require_data(slot)?.choice.is_some() || self.state.find_open_restore(slot).is_some();
-        if is_busy || !self.state.has_data_in_place(slot) {
+        self.require_data(slot)?;
+        if !self.state.may_use_replaced_database(slot) {
             return Err(refused(
                 format!("the data of {stack} are not in place, or are being replaced"),
                 remedy,

@@ -19,8 +19,8 @@ use crate::command::{
 use crate::plan_report::DatabaseWait;
 use crate::primaries::RoleHolder;
 use crate::{
-    DatabaseTenure, DatabaseVersions, PartScope, PartSource, ReleaseFate, ReleaseTurn, ReportedData,
-    SealedPassword,
+    Act, Advises, DatabaseTenure, DatabaseVersions, PartScope, PartSource, ReleaseFate, ReleaseTurn,
+    ReportedData, SealedPassword,
 };
 
 fn group(name: &str) -> GroupName {
@@ -200,6 +200,8 @@ fn a_missing_database_is_replaced_by_an_empty_one_only_on_request() {
         [DatabaseTask::Provide { origin: DatabaseOrigin::Kept, .. }, DatabaseTask::OpenLogin(..)]
     ));
     let stack = service("shop.stack");
+    let empty = Act::SteerDatabase(group("shop"), DatabaseAction::CreateEmpty);
+    assert_eq!(cluster.find_web_wait().unwrap().list_acts(), [empty]);
     let mut versions = DatabaseVersions::default();
     versions.begin_period(
         cluster.state.current_token(),
@@ -208,10 +210,22 @@ fn a_missing_database_is_replaced_by_an_empty_one_only_on_request() {
     );
     cluster.state.database_versions.insert(stack.clone(), versions);
     cluster.refused(steer(DatabaseAction::CreateEmpty));
+    let ways =
+        [Act::UseDatabase(stack.first_slot(), DatabaseVersion::First), Act::KeepData(stack.first_slot())];
+    assert_eq!(cluster.find_web_wait().unwrap().list_acts(), ways);
     cluster.state.database_versions.update(&stack, |versions| versions.replaced.clear());
     cluster.ok(steer(DatabaseAction::CreateEmpty));
     assert_eq!(cluster.do_duties()[0], provide(DatabaseOrigin::New));
     assert_eq!(cluster.find_web_wait(), None);
+}
+
+#[test]
+fn a_database_that_a_rebuild_will_restore_is_not_called_lost() {
+    let mut cluster = Cluster::with_shop(database("shop"));
+    cluster.replace_primary();
+    cluster.fail_duty(DatabaseFault::Missing);
+    cluster.state.lost_data.insert(slot("shop.stack/0"), node("n1"));
+    assert!(matches!(cluster.find_web_wait(), Some(DatabaseWait::Restoring { .. })));
 }
 
 #[test]

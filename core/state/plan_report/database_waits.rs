@@ -1,6 +1,5 @@
 //! The reasons why a container waits for its project's database, or a new password for its instances, and their wording.
 
-use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{GroupName, ServiceName, SlotId};
 use quorate_model::project_database::DatabaseName;
 use quorate_model::project_database::faults::FaultExplanation;
@@ -8,8 +7,7 @@ use quorate_model::project_database::faults::FaultExplanation;
 use super::WaitCause;
 use super::macros::worded;
 use super::reasons::WaitReason;
-use crate::command::DatabaseAction;
-use crate::{Act, Advice, Advises};
+use crate::{Act, Advice};
 
 worded! {
     pub enum DatabaseWait {
@@ -22,9 +20,10 @@ worded! {
         Preparing { server: ServiceName, name: DatabaseName } => "{server} is preparing the database {name}";
         Purging { server: ServiceName, name: DatabaseName } =>
             "{server} first erases the earlier database {name}, which was purged";
-        Missing { project: GroupName, server: ServiceName, name: DatabaseName, has_backups: bool }
-            where way = advise_on_loss(project, *has_backups) =>
+        Missing { server: ServiceName, name: DatabaseName, advice: Advice } where way = advice =>
             "{server} no longer has the database {name}. {way}";
+        Restoring { project: GroupName, server: ServiceName, name: DatabaseName } =>
+            "{server} gets the database {name} from the backup that {project} is being restored from";
         Fault(explanation: FaultExplanation) => "{explanation}";
     }
 
@@ -41,26 +40,11 @@ worded! {
 
 impl DatabaseWait {
     pub fn into_cause(self) -> WaitCause {
-        let ends_by_itself =
-            matches!(self, Self::NoPrimary { .. } | Self::Preparing { .. } | Self::Purging { .. });
+        let ends_by_itself = matches!(
+            self,
+            Self::NoPrimary { .. } | Self::Preparing { .. } | Self::Purging { .. } | Self::Restoring { .. }
+        );
         let reason = WaitReason::Database(Box::new(self));
         if ends_by_itself { WaitCause::Other(reason) } else { WaitCause::Operator(reason) }
     }
-}
-
-fn advise_on_loss(project: &GroupName, has_backups: bool) -> Advice {
-    let stack = ServiceName::of_stack(project.as_str()).ok();
-    let restore = stack.map(|stack| Act::Restore(stack.first_slot(), WantedBackup::Latest));
-    let empty = Act::SteerDatabase(project.clone(), DatabaseAction::CreateEmpty);
-    if !has_backups {
-        let words = format!("{project} has no backups. To continue with an empty database: {empty}");
-        return Advice::new(words, empty.list_acts());
-    }
-    Advice::new(
-        format_args!(
-            "To restore the project from its backup: quorate state {project} --restore latest. To continue with an empty \
-             database: {empty}"
-        ),
-        restore.into_iter().chain(empty.list_acts()).collect(),
-    )
 }
