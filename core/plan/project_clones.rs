@@ -67,6 +67,10 @@ fn tend_clone(
         CloneStage::Open => {}
     }
     let is_proof = clone.order.purpose == ClonePurpose::Proof;
+    // A proof that ends in this way is still due, and is made again.
+    if let Some(because) = explain_lost_data(state, name, is_proof) {
+        return steer(CloneAction::End { since, because: because.to_owned() });
+    }
     let node = &clone.order.node;
     let shortage = explain_shortage(observed, node);
     if let CloneData::Backup(backup) = clone.order.data
@@ -92,6 +96,16 @@ fn tend_clone(
         Some(_) => shortage?,
     };
     steer(CloneAction::End { since, because })
+}
+
+/// Says why the clone no longer has the data with which it began. Only a proof minds other files, because people may try
+/// anything on a clone of their own.
+fn explain_lost_data(state: &State, name: &GroupName, is_proof: bool) -> Option<&'static str> {
+    if state.has_clone_lost_database(name) {
+        return Some("its server has lost its database");
+    }
+    let files = state.data.get(&state.find_project_slot(name)?)?;
+    (is_proof && !files.displaced.is_empty()).then_some("its files are no longer those of the backup")
 }
 
 fn is_draining(state: &State, node: &NodeId) -> bool {

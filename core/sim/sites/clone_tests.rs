@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use quorate_model::ids::GroupName;
+use quorate_model::ids::{GroupName, ServiceName};
 use quorate_model::observation::ExecutorFact;
 use quorate_model::project_clone::{ClonePurpose, WantedCloneData};
 use quorate_model::project_database::BeforeRelease;
 use quorate_model::spec::ExecutorKind;
 use quorate_model::units::Millis;
-use quorate_state::command::{CloneAction, CloneResult, Command, DataChange};
+use quorate_state::command::{CloneAction, CloneResult, Command, DataChange, PrimaryChange, SwitchRequest};
 use quorate_state::{CloneRequest, State};
 
 use super::clone_faults::CloneProgress;
@@ -138,6 +138,10 @@ impl Site {
         self.run_until(|site| CloneProgress::find(site.state(), &group("shop-pr1")) == Some(wanted))
     }
 
+    fn has_replaced_data(&self, service: &ServiceName) -> bool {
+        self.state().data.get(&service.first_slot()).is_some_and(|data| !data.displaced.is_empty())
+    }
+
     fn count(&self, event: CoverageEvent) -> u64 {
         self.world.ctx.coverage.get(&event).copied().unwrap_or(0)
     }
@@ -188,6 +192,34 @@ fn a_clone_whose_services_are_deleted_singly_leaves_no_data() {
         site.ask([Command::DeleteService { service }]);
     }
     site.settle(10_000).unwrap();
+}
+
+#[test]
+fn a_clone_whose_server_loses_its_database_is_erased() {
+    let mut site = Site::new(1);
+    site.deploy_clone(describe_clone(WantedCloneData::Present)).unwrap();
+    site.await_progress(CloneProgress::Running).unwrap();
+    let server = name("shop-pr1-clone-db");
+    site.ask([Command::ChangeData(server.first_slot(), DataChange::StartEmpty)]);
+    site.run_until(|site| site.has_replaced_data(&server)).unwrap();
+    let to = site.state().data_home(&server.first_slot()).map(|home| home.node.clone());
+    site.ask([Command::ChangePrimary(
+        server,
+        PrimaryChange::Request(SwitchRequest { to, accepts_loss: true }),
+    )]);
+    site.run_until(|site| site.state().project_clones.is_empty()).unwrap();
+}
+
+#[test]
+fn a_proof_whose_files_are_replaced_is_made_again() {
+    let mut site = Site::new(1);
+    let stack = name("shop-proof.stack");
+    site.ask([Command::RecordCloneResult(group("shop"), CloneResult::RequestProof)]);
+    site.run_until(|site| site.state().data_home(&stack.first_slot()).is_some()).unwrap();
+    site.ask([Command::ChangeData(stack.first_slot(), DataChange::StartEmpty)]);
+    site.run_until(|site| site.has_replaced_data(&stack)).unwrap();
+    site.run_until(|site| site.count(CoverageEvent::ProofsPassed) == 1).unwrap();
+    assert_eq!(site.count(CoverageEvent::ProjectClonesMade), 2);
 }
 
 #[test]
