@@ -6,6 +6,7 @@ use std::fmt;
 use quorate_model::data::{DataFolder, DataMark, find_generation};
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::observation::KeptFolder;
+use quorate_model::spec::ServiceSpec;
 use quorate_model::standby::{CopyNumber, NumberReport, ProvenTime, StandbyRecord};
 use quorate_model::units::WallMs;
 
@@ -130,6 +131,17 @@ impl SimFolders {
     /// What an instance of the slot would find.
     pub(crate) fn writes_in_place(&self, slot: &SlotId) -> Writes {
         self.in_place.get(slot).map(|folder| folder.writes).unwrap_or_default()
+    }
+
+    /// The check that the driver of containers makes before it mounts a volume from another service's folder.
+    pub(crate) fn has_volumes_of(&self, spec: &ServiceSpec) -> bool {
+        let Some(wanted) = spec.run.keeper_data.as_ref().and_then(|data| data.generation) else {
+            return true;
+        };
+        let mut keepers = spec.container_options().volumes.iter().filter_map(|volume| volume.from.as_ref());
+        keepers.all(|keeper| {
+            self.in_place.get(&keeper.first_slot()).is_some_and(|it| it.mark.generation == wanted)
+        })
     }
 
     /// Puts aside the slot's folder that is in place, if there is one.

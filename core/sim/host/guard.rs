@@ -246,6 +246,10 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
         ctx.log_event(&host.name, format_args!("does not start {slot}: its folder has another mark"));
         return mark_start_failed(host, slot, now, "its state folder does not hold its data");
     }
+    if !host.disk.folders.has_volumes_of(&spec) {
+        ctx.log_event(&host.name, format_args!("does not start {slot}: its volumes have another mark"));
+        return mark_start_failed(host, slot, now, "the data of its volumes are not in place");
+    }
     let uptime = spec.health.min_uptime.unwrap_or(quorate_model::spec::DEFAULT_MIN_UPTIME);
     let uptime_ms = if ctx.has_real_waits { uptime.0 } else { behaviour.min_uptime_ms };
     let ready_ms = uptime_ms.max(if spec.health.check.is_some() { behaviour.ready_ms } else { 0 });
