@@ -179,6 +179,36 @@ fn wording_a_dead_host_is_one_message_and_its_services_recover_without_it() {
 }
 
 #[test]
+fn wording_the_messages_of_a_failover_name_its_lost_writes_and_later_ones_do_not() {
+    let mut scene = data::recording_cluster();
+    scene.ok(Command::SetMaxLoss(quorate_model::data::MaxLoss::All));
+    scene.deploy("web", data::STATEFUL);
+    let first = scene.runs_with_data("web/0", "n2");
+    scene.ends("web/0", first);
+    scene.runs_with_data("web/0", "n3");
+    let mut data = scene.view(None).data["web/0"].clone();
+
+    let mut node = WatchingNode::new();
+    let details = |node: &WatchingNode| node.last().incident.notification.details.clone();
+    node.set_state_of_n2(NodeState::Lost);
+    node.set_down("web", true);
+    node.watch(15);
+    let left = &mut Arc::make_mut(&mut data).displaced[0];
+    (left.at, left.started_empty, left.lost_ms) = (node.view.at, false, Some(Millis(55_000)));
+    node.view.data.insert(data.instance.clone(), data);
+    assert_eq!(node.watch(25), [Firing]);
+    assert!(details(&node).contains("web/0 lost up to 55 s of writes."), "{}", details(&node));
+    node.set_down("web", false);
+    node.set_state_of_n2(NodeState::Alive);
+    assert_eq!(node.watch(100), [Resolved]);
+    assert!(details(&node).contains("web/0 lost up to 55 s of writes."), "{}", details(&node));
+
+    node.set_down("api", true);
+    assert_eq!(node.watch(40), [Firing]);
+    assert!(!details(&node).contains("writes"), "{}", details(&node));
+}
+
+#[test]
 fn each_outage_is_told_while_a_warning_of_the_same_service_is_open() {
     for level in [FeatureLevel::V0_12, FeatureLevel::V0_13] {
         let mut node = WatchingNode::new();

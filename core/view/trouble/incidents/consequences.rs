@@ -58,7 +58,7 @@ pub(super) fn list_changes(view: &ClusterView, since: WallMs) -> Vec<RecordedCha
     changes.into_values().collect()
 }
 
-pub(super) fn list_losses(view: &ClusterView, since: WallMs) -> Vec<LostWrites> {
+pub(crate) fn list_losses(view: &ClusterView, since: WallMs) -> Vec<LostWrites> {
     let mut losses = Vec::new();
     // A member of a database gets its data back from the primary, so only a promotion can lose any.
     let has_primary = |name: &ServiceName| view.services.get(name).is_some_and(|it| it.spec.has_primary());

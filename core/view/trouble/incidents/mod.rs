@@ -16,6 +16,7 @@ mod record;
 mod report;
 mod visits;
 
+pub(crate) use consequences::list_losses;
 pub use consequences::{LostWrites, RecordedChange};
 pub use fold::{fold_incidents, list_recording_nodes};
 pub use record::TroubleRecord;

@@ -295,6 +295,8 @@ impl<'a> LedgerEditor<'a> {
             self.note_told(topic, spell, role);
         }
         let (mut title, mut lines) = word_fall(self.view, &fallen);
+        let falls = fallen.iter().filter(|(topic, _)| is_fall(topic));
+        lines.splice(..0, sentences::describe_losses(self.view, falls.map(|(_, spell)| spell.since)));
         if let Some((clause, line)) = self.note_flapping(&fallen) {
             title = append_clause(&title, &clause);
             lines.push(line);

@@ -18,12 +18,14 @@ impl LedgerEditor<'_> {
     pub(super) fn draft_ends(&self, ended: &[EndedTopic], summary: String) -> MessageDraft {
         let served = ended.iter().filter(|end| end.serves_again(self.view));
         let recovered = served.filter_map(|end| end.topic.down_service().cloned()).collect();
+        let falls = ended.iter().filter(|end| is_fall(&end.topic));
+        let losses = sentences::describe_losses(self.view, falls.map(|end| end.since));
         MessageDraft {
             is_fall: false,
             level: Severity::Warning,
             since: ended.iter().map(|end| end.since).min().unwrap_or(self.view.at),
             summary,
-            lines: sentences::describe_ends(ended),
+            lines: [losses, sentences::describe_ends(ended)].concat(),
             news: MessageNews { recovered, ..MessageNews::default() },
             replaces_last: false,
         }

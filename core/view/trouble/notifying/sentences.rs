@@ -7,6 +7,7 @@ use quorate_state::incident_ledger::{AlertAspect, AlertTopic};
 
 use super::findings::should_serve;
 use crate::model::cluster::ClusterView;
+use crate::trouble::incidents::list_losses;
 use crate::trouble::problem::ProblemKind;
 use crate::wording::phrases::{format_job_time, join_some, round_to_seconds};
 
@@ -214,6 +215,16 @@ pub(super) fn summarise_report(missed: &[EndedTopic], restarted: &[&NodeId]) -> 
         Some(impact) => format!("{impact} for about {length}"),
         None => format!("{cause} for about {length}"),
     }
+}
+
+/// Says which writes were lost since the earliest of these beginnings. A loss within `max_loss` raises no alert, so
+/// nothing else would mention it. Each line has its time, because the next message of the same failure may repeat it.
+pub(super) fn describe_losses(view: &ClusterView, beginnings: impl Iterator<Item = WallMs>) -> Vec<String> {
+    let losses = beginnings.min().into_iter().flat_map(|since| list_losses(view, since));
+    let lines = losses
+        .filter(|loss| !loss.uncertain)
+        .map(|loss| format!("At {}, {}.", format_job_time(loss.at, "UTC"), loss.describe()));
+    limit_lines(lines.collect())
 }
 
 /// Outages that began and ended at about the same time share a line.
