@@ -10,7 +10,7 @@ use quorate_view::{ClusterView, DisplacedView, VerdictWord};
 use crate::damage::word_group;
 use crate::fitted_text::{FittedText, forms};
 use crate::narrator::Narrator;
-use crate::phrases::{count_noun, format_span, service_of};
+use crate::phrases::{count_noun, format_span, name_some, pick, service_of};
 use crate::trouble::Trouble;
 
 /// A viewer may not know for how long a node has been silent, so a loss of this age always counts as recent.
@@ -54,6 +54,26 @@ impl Setbacks {
 
     pub fn find_accepted_loss(&self) -> Option<&(String, DisplacedView)> {
         self.left_behind.iter().find(|(_, left)| left.accepted)
+    }
+
+    /// Names this instance, and the others that have left their newest data on the same node.
+    pub fn word_continuation(&self, narrator: &Narrator<'_>, slot: &str, left: &DisplacedView) -> String {
+        if left.is_from_recovery() {
+            return format!("{} {}.", narrator.name_slot(slot), left.describe());
+        }
+        let mut names = vec![narrator.name_slot(slot)];
+        for (other, its) in &self.left_behind {
+            let name = narrator.name_slot(other);
+            if its.node == left.node && !its.is_from_recovery() && !names.contains(&name) {
+                names.push(name);
+            }
+        }
+        let their = pick(names.len(), "its", "their");
+        format!(
+            "{} continued without {their} newest data, which are on {}.",
+            name_some(&names, "and"),
+            left.node
+        )
     }
 
     pub fn has_left_writes(&self) -> bool {

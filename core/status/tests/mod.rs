@@ -10,12 +10,12 @@ use quorate_model::units::{Millis, WallMs};
 use quorate_state::plan_report::{ChoiceAction, Question};
 use quorate_state::{Act, DisplacedData, Hold};
 use quorate_view::{
-    ClusterView, DataFate, ExitView, FailoverTrigger, LostInstance, NodeLoss, NodeState, Outlook, Problem,
-    ProblemKind, Severity, VerdictWord,
+    ClusterView, DataFate, DataView, ExitView, FailoverTrigger, LostInstance, NodeLoss, NodeState, Outlook,
+    PrimaryView, Problem, ProblemKind, Severity, VerdictWord,
 };
 use unicode_width::UnicodeWidthStr;
 
-use self::scenes::{FAULTS, LEDGER, build_cluster, node, service};
+use self::scenes::{DB, FAULTS, LEDGER, build_cluster, node, service};
 use crate::narrator::Narrator;
 use crate::topics::hosts::HostTopic;
 use crate::{
@@ -129,6 +129,39 @@ fn wording_an_accepted_loss_is_named_only_during_the_silence_that_caused_it() {
     assert!(read_lines(&view, 200, 0)[2].contains("ledger left up to 84 s of writes on n5."));
     view.at = view.at + Millis(86_400_000);
     assert!(!read_lines(&view, 200, 0)[2].contains("ledger"));
+}
+
+#[test]
+fn wording_every_instance_that_has_left_its_data_on_a_lost_node_is_named() {
+    let mut view = build_view(scenes::lose_node);
+    scenes::leave_writes(&mut view);
+    scenes::edit_service(&mut view, LEDGER).verdict.word = VerdictWord::Displaced;
+    let mut other = DataView::clone(&view.data["ledger/0"]);
+    other.instance = "db/0".to_owned();
+    other.service = "db".parse().unwrap();
+    other.displaced[0].accepted = true;
+    view.data.insert(other.instance.clone(), Arc::new(other));
+    let cost = &read_lines(&view, 200, 0)[2];
+    assert!(cost.contains("ledger and db continued without their newest data, which are on n5."), "{cost}");
+}
+
+#[test]
+fn wording_a_change_of_the_replicas_promises_no_new_primary() {
+    let read_news = |resizing: bool| {
+        let mut view = build_view(|_| {});
+        let mut lost = view.clone();
+        scenes::lose_primary(&mut lost);
+        let primary = scenes::edit_service(&mut lost, DB).primary.clone();
+        scenes::edit_service(&mut view, DB).primary =
+            primary.map(|primary| PrimaryView { switching: true, resizing, ..primary });
+        read_lines(&view, 200, 0)[..2].join(" ")
+    };
+    assert!(read_news(false).contains("db is getting a new primary"), "{}", read_news(false));
+    assert!(
+        read_news(true).contains("db is putting a change of its replicas into effect"),
+        "{}",
+        read_news(true)
+    );
 }
 
 #[test]

@@ -363,14 +363,9 @@ impl SilentNodes {
                 .followed_by(&narrator.describe_spare_voters());
         }
         let loss = self.displaced.as_ref().or(self.setbacks.find_accepted_loss());
-        let displaced = loss.filter(|_| self.damage.down.is_empty()).map(|(slot, left)| {
-            let name = narrator.name_slot(slot);
-            if left.is_from_recovery() {
-                format!("{name} {}.", left.describe())
-            } else {
-                format!("{name} continued without its newest data, which are on {}.", left.node)
-            }
-        });
+        let displaced = loss
+            .filter(|_| self.damage.down.is_empty())
+            .map(|(slot, left)| self.setbacks.word_continuation(narrator, slot, left));
         let voters = narrator.describe_spare_voters();
         if displaced.is_some() {
             let cost = join(FittedText::new(displaced), self.setbacks.word_outages());

@@ -186,6 +186,20 @@ impl WorkTopic {
                 word_shutdown(narrator, narrator.find_node(name)?, damage, left)
             }
             Self::Operation(id, others) => word_operation(narrator, find_operation(id)?, *others),
+            // The same member may be promoted again, so these lines promise no new primary.
+            Self::Switchover(name)
+                if narrator.find_service(name)?.primary.as_ref().is_some_and(|it| it.resizing) =>
+            {
+                narrator.lines(
+                    "RESIZING",
+                    forms![
+                        "{name} is putting a change of its replicas into effect.",
+                        "A service is changing its replicas."
+                    ],
+                    forms!["Its writes pause until a primary is promoted again."],
+                    forms!["Wait: this ends by itself."].followed_by(&narrator.ask_about_service(name)),
+                )
+            }
             Self::Switchover(name) => narrator.lines(
                 "SWITCHOVER",
                 forms!["{name} is getting a new primary.", "A service is getting a new primary."],
