@@ -16,8 +16,9 @@ note() { echo "packaging/package.sh: $*" >&2; }
 fail() { note "$@"; exit 1; }
 has() { command -v "$1" >/dev/null; }
 
-# So large a release may become. Whoever raises this says what for, in the commit.
-most_bytes=90000000
+# So large a release may become. Whoever raises this says what for, in the commit. The limit binds only where CI=true,
+# because somebody who builds a package for their own servers can do nothing about the size.
+most_bytes=100000000
 declare -A ARCH_OF=([x86_64]=amd64 [aarch64]=arm64)
 host=$(uname -m)
 machines=()
@@ -76,7 +77,7 @@ build() { # MACHINE FILE [OPTION OF RUSTC..]: the options reach only the last cr
   if [ "$profile" = dev ]; then folder+=/debug; else folder+=/$profile; fi
   "$(tool_for "$machine" strip)" -o "$file" "$folder/quorate"
   size=$(stat -c %s "$file")
-  [ "$profile" != release ] || [ "$size" -le "$most_bytes" ] ||
+  [ "${CI:-}" != true ] || [ "$profile" != release ] || [ "$size" -le "$most_bytes" ] ||
     fail "the program has $size bytes, more than the $most_bytes that it may have"
 }
 

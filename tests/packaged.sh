@@ -123,7 +123,7 @@ case "${1:-}" in
   *) fail "name static or arm64" ;;
 esac
 if [ -z "${QUORATE_PROGRAM:-}" ]; then
-  packaging/package.sh --arch "$arch" --profile "${QUORATE_PROFILE:-release}" "$work/dist"
+  CI=true packaging/package.sh --arch "$arch" --profile "${QUORATE_PROFILE:-release}" "$work/dist"
   archives=("$work"/dist/*.tar.gz)
   QUORATE_PROGRAM=${archives[0]%.tar.gz}
 fi
