@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use quorate_host::certificate_validity::read_validity;
 use quorate_host::ports::{InstanceLogQuery, InstanceLogStart};
@@ -11,7 +11,7 @@ use quorate_host::system::{boot_now, wall_now};
 use quorate_model::certificates::{
     CertificateState, CertificateValidity, CertificatesReport, NameCertificate,
 };
-use quorate_model::front::FrontProblem;
+use quorate_model::front::{FrontProblem, OWN_FOLDER};
 use quorate_model::routes::{choose_sample_name, is_wildcard};
 use quorate_model::spec::HealthCheck;
 use quorate_model::text::clean_line;
@@ -43,16 +43,17 @@ impl Instances {
 struct WatchedName {
     /// When the front first answered for this name.
     since: BootMs,
-    asked_at: BootMs,
+    /// `None` if the front may have got another certificate since it was last asked.
+    asked_at: Option<BootMs>,
     served: Option<CertificateValidity>,
 }
 
 impl WatchedName {
     fn is_due(&self, now: BootMs) -> bool {
-        let Some(validity) = self.served else { return true };
+        let Some((validity, asked_at)) = self.served.zip(self.asked_at) else { return true };
         // A renewal has to be seen well before the old certificate would count as expiring.
         let interval = RECHECK_INTERVAL.min(Millis(validity.lifetime().0 / 20));
-        now.duration_since(self.asked_at) >= interval
+        now.duration_since(asked_at) >= interval
             || CertificateState::of_served(validity, wall_now()).is_trouble()
     }
 }
@@ -80,11 +81,11 @@ impl WatchedNames {
             let Ok(certificate) = answer else { continue };
             let served = certificate.and_then(|der| read_validity(&der).ok());
             let known =
-                self.names.entry(name.clone()).or_insert(WatchedName { since: now, asked_at: now, served });
+                self.names.entry(name.clone()).or_insert(WatchedName { since: now, asked_at: None, served });
             if known.served != served {
                 self.failures.remove(name);
             }
-            (known.asked_at, known.served) = (now, served);
+            (known.asked_at, known.served) = (Some(now), served);
         }
     }
 
@@ -117,6 +118,17 @@ fn explain_failure(problems: &[FrontProblem], wanted: &str) -> Option<String> {
     })
 }
 
+/// When each of the operator's own certificates was last written.
+async fn read_own_stamps(target: &ProbeTarget) -> Vec<Option<SystemTime>> {
+    let folder = target.layout.instance_dir(&target.run.instance.slot).join(OWN_FOLDER);
+    let mut stamps = Vec::new();
+    for secret in target.start.spec.front.iter().flat_map(|front| &front.certificates) {
+        let file = tokio::fs::metadata(folder.join(format!("{secret}.pem"))).await;
+        stamps.push(file.and_then(|file| file.modified()).ok());
+    }
+    stamps
+}
+
 /// Runs until the run's entry is removed from the inventory.
 pub(super) async fn watch_certificates(
     shared: Arc<InstancesShared>,
@@ -127,7 +139,14 @@ pub(super) async fn watch_certificates(
     let ProbeTarget { run, start, listeners, .. } = &target;
     let mut watched = WatchedNames::default();
     let mut unread = InstanceLogStart::Run(run.instance.token);
+    let mut own_stamps = Vec::new();
     loop {
+        // This comes before the pause, in which the front reads a replaced file.
+        let stamps = read_own_stamps(&target).await;
+        if stamps != own_stamps {
+            own_stamps = stamps;
+            watched.names.values_mut().for_each(|known| known.asked_at = None);
+        }
         sleep(ROUND_INTERVAL).await;
         let wanted = shared.lock_inventory().host_names.clone();
         if let Ok(address) =
@@ -199,9 +218,8 @@ mod tests {
 
     #[test]
     fn a_reported_order_is_trouble_at_once_and_for_its_name_alone() {
-        let watch = |name: &str| {
-            (name.to_owned(), WatchedName { since: boot_now(), asked_at: boot_now(), served: None })
-        };
+        let watch =
+            |name: &str| (name.to_owned(), WatchedName { since: boot_now(), asked_at: None, served: None });
         let watched =
             WatchedNames { names: ["a.example", "b.example"].map(watch).into(), failures: BTreeMap::new() };
         let failed =

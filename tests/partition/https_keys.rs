@@ -1,8 +1,9 @@
 //! Steps for a site with a front on every node: wildcards, trusted proxies, timeouts, maintenance and the access log.
 
 use std::fs;
+use std::time::Duration;
 
-use quorate_rig::wait::await_some;
+use quorate_rig::wait::{await_some, await_within};
 use serde_json::{Value, json};
 
 use crate::partition::authority::OUTSIDE;
@@ -45,6 +46,23 @@ pub(super) fn plan_text(cluster: &Cluster, text: &str) -> String {
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
+fn store_certificate(cluster: &Cluster, days: u32) {
+    let script = format!(
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=tenants-{days} -days {days} \
+         -addext 'subjectAltName=DNS:*.tenants.example' -keyout own.key -out own.crt && \
+         cat own.crt own.key >own.pem && cat own.crt >>root.pem"
+    );
+    cluster.run_script(OUTSIDE, &script);
+    let bundle = cluster.dir.path().join("own.pem");
+    cluster.done(0, &["config", "put", "own", "--secret", "-f", bundle.to_str().unwrap()]);
+}
+
+fn read_expiry(cluster: &Cluster) -> String {
+    let words = "*.tenants.example is valid until";
+    let said = cluster.await_output(0, &["why", "front"], words);
+    said.split_once(words).unwrap().1.split_whitespace().next().unwrap().to_owned()
+}
+
 fn check_wildcard(cluster: &Cluster) {
     let uncovered = "has no certificate for it";
     let tenants = describe_tenants(&json!({"timeout": "1s", "maintenance_page": PAGE}));
@@ -52,14 +70,7 @@ fn check_wildcard(cluster: &Cluster) {
     deploy_text(cluster, &tenants);
     cluster.await_output(0, &["why", "front"], "*.tenants.example has no certificate");
 
-    cluster.run_script(
-        OUTSIDE,
-        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=tenants \
-         -addext 'subjectAltName=DNS:*.tenants.example' -keyout own.key -out own.crt && \
-         cat own.crt own.key >own.pem && cat own.crt >>root.pem",
-    );
-    let bundle = cluster.dir.path().join("own.pem");
-    cluster.done(0, &["config", "put", "own", "--secret", "-f", bundle.to_str().unwrap()]);
+    store_certificate(cluster, 30);
     let front = print_front(cluster, &["--certificate", "own"]);
     assert!(!plan_text(cluster, &front).contains(uncovered));
     deploy_text(cluster, &front);
@@ -67,7 +78,14 @@ fn check_wildcard(cluster: &Cluster) {
     assert_eq!(read_page(cluster, TENANT)["Host"], "ann.tenants.example");
     assert_eq!(ask(cluster, VISITED, "http://ann.tenants.example"), "308");
     assert_ne!(ask(cluster, VISITED, &format!("-H 'Host: a.b.tenants.example' {TENANT}")), "200");
-    cluster.await_output(0, &["why", "front"], "*.tenants.example is valid");
+
+    // Without a change, a node asks its front only once a minute.
+    let first = read_expiry(cluster);
+    store_certificate(cluster, 20);
+    await_within(Duration::from_secs(25), "a replaced certificate is reported", || {
+        let expiry = read_expiry(cluster);
+        if expiry < first { Ok(()) } else { Err(expiry) }
+    });
 }
 
 fn check_trusted_proxy(cluster: &Cluster) {
