@@ -74,7 +74,7 @@ pub fn fold_incidents(records: &[TroubleRecord], missing_nodes: Vec<NodeId>) -> 
     let mut items = Vec::new();
     let mut unlisted = Vec::new();
     for group in group_by_cause(&merged) {
-        let Some(mut report) = build_report(&group, records, &coverage) else { continue };
+        let Some(mut report) = build_report(&group, &merged, records, &coverage) else { continue };
         report.changes = changes
             .values()
             .copied()
@@ -304,11 +304,8 @@ fn describe_cause(cause: &Episode, records: &[TroubleRecord]) -> String {
 
 /// Trouble of a name counts with the share of the requests that failed. What other evidence has not dated yet is placed
 /// at its beginning, so that the spans of the downtime still add up to it.
-fn add_failed_share(unanswered: &mut Vec<TimeSpan>, down: &[TimeSpan], episode: &MergedEpisode) {
-    if episode.whole.failed_ms == Millis(0) {
-        return;
-    }
-    let counted = unite_spans(unanswered.iter().chain(down).copied());
+fn add_failed_share(unanswered: &mut Vec<TimeSpan>, dated: &[TimeSpan], episode: &MergedEpisode) {
+    let counted = unite_spans(unanswered.iter().chain(dated).copied());
     let mut missing = episode.whole.failed_ms - episode.whole.span.measure_cover(&counted);
     for gap in subtract_spans(&unite_spans(episode.seen.iter().copied()), &counted) {
         let length = gap.length().min(missing);
@@ -318,8 +315,20 @@ fn add_failed_share(unanswered: &mut Vec<TimeSpan>, down: &[TimeSpan], episode: 
     *unanswered = unite_spans(unanswered.iter().copied());
 }
 
+/// The outages that other incidents have during this trouble of a name. Their failed requests are a part of its share.
+fn list_other_outages(trouble: &Episode, group: &[&MergedEpisode], all: &[MergedEpisode]) -> Vec<TimeSpan> {
+    let others = all.iter().filter(|other| {
+        other.whole.subject == trouble.subject
+            && other.whole.is_outage()
+            && other.whole.span.overlaps(trouble.span)
+            && !group.iter().any(|own| std::ptr::eq(*own, *other))
+    });
+    unite_spans(others.flat_map(|other| &other.seen).copied())
+}
+
 fn build_report(
     group: &[&MergedEpisode],
+    all: &[MergedEpisode],
     records: &[TroubleRecord],
     coverage: &RecordCoverage,
 ) -> Option<IncidentReport> {
@@ -349,8 +358,11 @@ fn build_report(
             failing.extend(unreached.flat_map(|run| run.list_overlaps(&coverage.observed)));
         }
         let mut unanswered = subtract_spans(&unite_spans(failing.into_iter()), &down);
-        for episode in group.iter().filter(|episode| episode.whole.subject == *subject) {
-            add_failed_share(&mut unanswered, &down, episode);
+        for episode in
+            group.iter().filter(|it| it.whole.subject == *subject && it.whole.failed_ms > Millis(0))
+        {
+            let elsewhere = subtract_spans(&list_other_outages(&episode.whole, group, all), served);
+            add_failed_share(&mut unanswered, &[down.clone(), elsewhere].concat(), episode);
         }
         AffectedSubject {
             subject: subject.clone(),
@@ -398,4 +410,33 @@ fn is_relevant(
         _ => false,
     };
     (is_by_operator && change.at >= from) || group.iter().any(|episode| concerns(&episode.whole))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::units::WallMs;
+
+    use super::*;
+
+    #[test]
+    fn the_failed_requests_of_a_name_do_not_count_the_outage_of_another_incident_again() {
+        let span =
+            |from: u64, until: u64| TimeSpan { from: WallMs(from * 1_000), until: WallMs(until * 1_000) };
+        let (web, host): (ServiceName, NodeId) = ("web".parse().unwrap(), "n2".parse().unwrap());
+        let of_web =
+            |kind, span| Episode::new(ProblemSubject::Service(web.clone()), kind, String::new(), span);
+        let mut record = TroubleRecord::default();
+        record.until = span(0, 300).until;
+        record.observed = vec![span(0, 300)];
+        record.services.insert(web.clone(), WallMs(0));
+        // A pause failed a few requests, and the host died soon afterwards.
+        record.episodes = vec![
+            Episode { failed_ms: Millis(65_000), ..of_web(ProblemKind::FailedRequests, span(100, 200)) },
+            Episode { hosts: vec![host.clone()], ..of_web(ProblemKind::Down, span(140, 200)) },
+            Episode::new(ProblemSubject::Node(host), ProblemKind::NodeLost, String::new(), span(140, 200)),
+        ];
+        let list = fold_incidents(&[record], Vec::new());
+        assert_eq!(list.items.len(), 2);
+        assert_eq!(list.downtime[&web], [span(100, 105), span(140, 200)]);
+    }
 }
