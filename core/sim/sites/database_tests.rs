@@ -3,13 +3,17 @@
 
 use std::sync::Arc;
 
+use quorate_model::data_backup::BackupId;
 use quorate_model::ids::{GroupName, Token};
+use quorate_model::moment::DataMoment;
 use quorate_model::observation::{ExecutorFact, ExitKind};
 use quorate_model::project_database::orders::DatabaseOrder;
 use quorate_model::project_database::{BeforeRelease, DatabaseVersion};
 use quorate_model::spec::ExecutorKind;
+use quorate_model::units::WallMs;
 use quorate_state::command::{Command, DataChange, DatabaseAction, DatabaseChange};
-use quorate_state::{ReleaseFate, State};
+use quorate_state::{FoundBackup, ReleaseFate, State};
+use quorate_view::way_back::plan_rebuild;
 
 use super::FIRST_DATABASE_SEED;
 use super::compose::ComposeProject;
@@ -23,6 +27,7 @@ use crate::host::database_server::DatabaseContents;
 use crate::host::images::image_of;
 use crate::host::messages::SimEvent;
 use crate::host::process::ServiceBehaviour;
+use crate::host::true_wall_clock;
 use crate::inject_fault::inject_fault;
 use crate::operator::newest_state;
 use crate::planted_bugs::BugKind;
@@ -286,6 +291,30 @@ fn a_recovery_that_may_have_forgotten_a_rotation_waits_for_the_login() {
 fn a_database_that_was_only_found_on_its_server_may_lack_any_step() {
     let outcome = run(FIRST_DATABASE_SEED + 95, &SimOptions { site: true, ..SimOptions::default() });
     assert_eq!(outcome.violations.first(), None);
+}
+
+#[test]
+fn a_rebuild_judges_the_steps_of_a_project_by_its_own_dump_and_not_by_the_backup_of_its_server() {
+    let site = Site::new(PlantedBugs::default()).unwrap();
+    let (lost, now) = (site.state(), true_wall_clock(site.world.ctx.now_us));
+    let new = lost.without_hosts("/site", false, now);
+    let server = lost.project_databases.get(&site.group).unwrap().wanted.server.first_slot();
+    let count_mismatches = |database_bytes| {
+        let find = |at, database_bytes| FoundBackup {
+            id: BackupId(1),
+            moment: DataMoment::between(at, at),
+            lacking_folders: Vec::new(),
+            steps: None,
+            database_bytes,
+        };
+        let found = [
+            (server.clone(), Ok(find(WallMs(1), None))),
+            (name("shop.stack").first_slot(), Ok(find(now, database_bytes))),
+        ];
+        let mismatches = plan_rebuild(lost, &new, &found.into()).step_mismatches;
+        mismatches.iter().filter(|it| it.project == site.group && it.instance == server.to_string()).count()
+    };
+    assert_eq!([None, Some(1)].map(count_mismatches), [1, 0]);
 }
 
 #[test]

@@ -143,6 +143,7 @@ pub fn plan_rebuild(
     found: &BTreeMap<SlotId, Result<FoundBackup, String>>,
 ) -> WayBackPlan {
     let mut plan = WayBackPlan::new(WayBackKind::Rebuild, list_runs(new).into_iter().collect());
+    let has_dump = |slot: &SlotId| matches!(found.get(slot), Some(Ok(it)) if it.database_bytes.is_some());
     for slot in lost.data.keys() {
         let Some(home) = lost.find_data_node(slot) else { continue };
         if lost.find_backup_slot(slot) != *slot
@@ -168,10 +169,17 @@ pub fn plan_rebuild(
             Some(Ok(backup)) => Some(backup.to_step_source()),
             _ => (data.source == PlannedSource::Empty).then_some(StepSource::Empty),
         };
-        plan.step_mismatches
-            .extend(source.iter().flat_map(|it| new.forecast_step_mismatches(slot, it, &BTreeSet::new())));
-        let has_database = matches!(backup, Some(Ok(found)) if found.database_bytes.is_some());
-        let database = has_database.then(|| data.at_path(RestoreScope::DATABASE));
+        // A project's own dump replaces its database in the server's backup, whichever steps that has.
+        let is_replaced = |project: &GroupName| {
+            new.find_project_slot(project).is_some_and(|stack| {
+                has_dump(&stack)
+                    && new.find_stack_database(&stack).is_some_and(|it| it.server == slot.service)
+            })
+        };
+        let mismatches =
+            source.iter().flat_map(|it| new.forecast_step_mismatches(slot, it, &BTreeSet::new()));
+        plan.step_mismatches.extend(mismatches.filter(|it| !is_replaced(&it.project)));
+        let database = has_dump(slot).then(|| data.at_path(RestoreScope::DATABASE));
         plan.data.extend([data].into_iter().chain(database));
         let lacking = backup.and_then(|found| found.as_ref().ok()).map_or(&[][..], |it| &it.lacking_folders);
         let mut saved = new.list_backed_up_folders(slot);
