@@ -192,7 +192,8 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
         return;
     }
     let RegisteredRun { token, restart, isolation, arrived_by, .. } = *known;
-    let spec = super::clone_copies::open_seal(&ctx.planted_bugs, known.spec.clone());
+    let ordered = known.spec.clone();
+    let spec = super::clone_copies::open_seal(&ctx.planted_bugs, ordered.clone());
     let behaviour = ctx.service_behaviour(&slot.service);
     if !behaviour.runs_under_engine && !host.guard.can_act() {
         if host.guard.alive {
@@ -246,7 +247,8 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
         ctx.log_event(&host.name, format_args!("does not start {slot}: its folder has another mark"));
         return mark_start_failed(host, slot, now, "its state folder does not hold its data");
     }
-    if !host.disk.folders.has_volumes_of(&spec) {
+    // A planted fault mounts another folder than the one that was checked.
+    if !host.disk.folders.has_volumes_of(&ordered) {
         ctx.log_event(&host.name, format_args!("does not start {slot}: its volumes have another mark"));
         return mark_start_failed(host, slot, now, "the data of its volumes are not in place");
     }
