@@ -364,6 +364,25 @@ fn wording_a_loss_of_the_quorum_has_one_recovery_that_names_the_services() {
 }
 
 #[test]
+fn an_outage_that_the_fronts_report_only_after_a_loss_of_the_quorum_is_named() {
+    let mut node = WatchingNode::new();
+    let since = node.view.at;
+    node.set_cut_off(true);
+    assert_eq!(node.watch(50), [Firing]);
+    node.set_cut_off(false);
+    assert_eq!(node.watch(2), []);
+    let site = serde_json::json!({
+        "name": "shop.example", "state": "down", "cause": "requests", "level": Severity::Critical,
+        "sentence": "shop.example is down", "since": since, "failed_percent": 96,
+    });
+    node.service("web").sites.push(serde_json::from_value(site).unwrap());
+    assert_eq!(node.watch(3), []);
+    node.service("web").sites.clear();
+    assert_eq!(node.watch(100), [Resolved]);
+    assert_eq!(node.last_news(), ["web", "web"]);
+}
+
+#[test]
 fn isolated_nodes_leave_the_first_message_to_one_of_them() {
     for (others_may_decide, wait) in [(true, 90), (false, 30)] {
         let mut node = WatchingNode::new();

@@ -174,7 +174,8 @@ fn describe_outage(view: &ClusterView, service: &ServiceView, outage: &Outage) -
         since: Some(outage.span.from),
         has_lasted_unseen: true,
         site: outage.site.clone(),
-        has_failed_visitors: have_visitors_failed(service),
+        has_failed_visitors: have_visitors_failed(service)
+            || matches!(outage.site, Some((ProblemKind::FailedRequests, _))),
         can_wait: !has_clients && service.verdict.level < Severity::Warning,
         is_doubtful: service.primary.is_none()
             && instances().any(|instance| {

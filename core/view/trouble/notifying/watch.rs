@@ -147,6 +147,7 @@ impl TopicWatch {
         if !saw_cluster {
             self.note_return(view, before);
         }
+        self.add_late_evidence(view);
         self.led_return = None;
     }
 
@@ -293,6 +294,18 @@ impl TopicWatch {
         }
         if is_blackout {
             self.blackout = Some((before, Millis(0)));
+        }
+    }
+
+    /// Counts the whole of each outage that the fronts date back into the last blackout. Their reports reach a node
+    /// only after the quorum has returned, often just before the outage ends.
+    fn add_late_evidence(&mut self, view: &ClusterView) {
+        let Some((_, age)) = self.blackout.as_ref().filter(|(_, age)| *age < self.after) else { return };
+        for spell in self.spells.values_mut() {
+            if spell.is_present && spell.finding.has_failed_visitors && spell.since < view.at - *age {
+                spell.present = spell.present.max(view.at.duration_since(spell.since));
+                spell.spans_blackout = true;
+            }
         }
     }
 
