@@ -12,6 +12,9 @@ use crate::{Reply, ServiceRecord, SlotRuns};
 
 /// Identical ends are counted together if they are less than this far apart.
 const ALIKE_WITHIN: Millis = Millis(10 * 60_000);
+/// The end of a step is dated at most this long before its entry. That date decides which copies and backups have the
+/// step's work, so a node whose clock is far behind must not move it to before a copy that lacks the step.
+const LONGEST_REPORT_OF_STEP: Millis = Millis(30_000);
 
 impl EntryApplier<'_> {
     pub(super) fn record_run_end(&mut self, command: &Command) -> CommandResult {
@@ -50,13 +53,17 @@ impl EntryApplier<'_> {
             failing_nodes.drain(..failing_nodes.len().saturating_sub(limits::FAILING_NODES));
         }
         let lines = output.iter().take(limits::OUTPUT_LINES);
+        let has_succeeded = *verdict == RunVerdict::Finished && end.is_success();
+        let is_step = has_succeeded
+            && self.state.level >= FeatureLevel::V0_14
+            && self.state.project_of(&slot.service).is_some();
         let record = SlotRuns {
             version,
             node: node.clone(),
             token: *token,
             run: *run,
             end: end.clone(),
-            at: *at,
+            at: if is_step { (*at).max(self.at - LONGEST_REPORT_OF_STEP) } else { *at },
             output: lines.map(|line| truncate_text(line, limits::TEXT_BYTES)).collect(),
             verdict: *verdict,
             failures: *failures,
@@ -65,7 +72,7 @@ impl EntryApplier<'_> {
             failing_nodes,
         };
         self.state.runs.insert(slot.clone(), record);
-        if *verdict == RunVerdict::Finished && end.is_success() {
+        if has_succeeded {
             self.mark_data_of_step(&slot.service, *token);
         }
         let was_recorded = old.is_some_and(|old| (old.token, old.run) == (*token, *run));
