@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use quorate_model::ids::{ClusterId, NodeId, SlotId, Token};
 use quorate_model::spec::{Affinity, Constraint, ServiceSpec};
+use quorate_model::units::Millis;
 use quorate_reconcile::cell::CellSetup;
 use quorate_state::command::Command;
 use quorate_state::{Claim, State, delegated_name};
@@ -23,6 +24,8 @@ const STREAM: u64 = 0x6365_6c6c_5f6c_696e;
 pub(super) const CELL_NAME: &str = "site";
 /// How often both worlds are compared, in microseconds of true time.
 const CHECK_INTERVAL_US: u64 = 10_000;
+/// The most by which the link delays a message that it does not lose.
+const LONGEST_DELAY: Millis = Millis(1_500);
 
 /// Runs the cell and parent of a seed to their end.
 pub fn run_cell(seed: u64, options: &SimOptions) -> SimOutcome {
@@ -45,7 +48,7 @@ pub(super) struct CellPair {
 }
 
 /// The parent's slot that a process in the cell runs, and the token of the parent's claim.
-fn find_parent_claim(process: &SimProcess) -> Option<(SlotId, Token)> {
+pub(crate) fn find_parent_claim(process: &SimProcess) -> Option<(SlotId, Token)> {
     let variables = process.spec.workload.environment()?;
     Some((
         variables.get("QUORATE_PARENT_SLOT")?.parse().ok()?,
@@ -138,6 +141,7 @@ impl CellPair {
             self.carry_messages(now_us);
             if now_us >= self.checked_at_us + CHECK_INTERVAL_US {
                 self.checked_at_us = now_us;
+                self.show_cell_to_parent();
                 if let Err(detail) = self.check_one_owner() {
                     self.cell.record_violation(Invariant::ACellRunsNothingThatItsParentHasTakenBack, detail);
                 }
@@ -145,12 +149,23 @@ impl CellPair {
         }
     }
 
+    fn show_cell_to_parent(&mut self) {
+        let Some(state) = newest_state(&self.cell.hosts) else { return };
+        let believed_for = state.cluster.settings.terms.lease + LONGEST_DELAY;
+        let instances = self.cell.checkers.list_cell_instances(believed_for, &self.cell.ctx);
+        self.parent.checkers.observe_cell(instances, &self.parent.hosts, self.parent.ctx.now_us);
+    }
+
     /// How long a message takes towards the parent (0) or from it (1); `None` if it is lost.
     fn draw_delay(&mut self, direction: usize, now_us: u64) -> Option<u64> {
         let is_cut =
             self.cuts.iter().any(|(from, until, cut)| cut[direction] && (*from..*until).contains(&now_us));
         let is_faulty = self.cell.ctx.may_fail_randomly();
-        let late = if is_faulty && self.random.has_chance(2) { self.random.draw_below(1_500_000) } else { 0 };
+        let late = if is_faulty && self.random.has_chance(2) {
+            self.random.draw_below(LONGEST_DELAY.0 * 1_000)
+        } else {
+            0
+        };
         let is_lost = is_cut || is_faulty && self.random.has_chance(1);
         (!is_lost).then(|| self.random.draw_between(1_000, 15_000) + late)
     }

@@ -37,7 +37,7 @@ pub(super) struct SimWorld {
     pub(super) ctx: SimContext,
     pub(super) operator: SimOperator,
     pub(super) advisor: Option<Box<SimAdvisor>>,
-    checkers: InvariantCheckers,
+    pub(super) checkers: InvariantCheckers,
     release_faults: Option<ReleaseFaults>,
     database_faults: Option<DatabaseFaults>,
     clone_faults: Option<CloneFaults>,

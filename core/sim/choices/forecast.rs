@@ -45,6 +45,7 @@ pub(crate) struct PowerPromise {
 pub(crate) struct ViewerHorizon {
     /// The last entry that it had applied.
     pub(crate) known: Token,
+    pub(crate) is_in_minority: bool,
     /// How much sooner than foretold a wait may end, because the leader began to count before the viewer followed it.
     pub(crate) late_ms: u64,
     /// How much later than foretold a wait may end, because the viewer counts from too early a moment.

@@ -99,6 +99,7 @@ impl WorldFork {
             measure_term(self.last_leader).zip(measure_term(host)).filter(|_| self.is_reachable(host));
         ViewerHorizon {
             known: self.state_on(host).map(State::current_token).unwrap_or_default(),
+            is_in_minority: !self.is_reachable(host),
             late_ms: terms.map_or(0, |(of_leader, own)| (of_leader - own).0),
             early_ms: if self.is_reachable(host) { 0 } else { RELAY_MS },
         }
@@ -198,8 +199,9 @@ impl WorldFork {
         let find_beginning = |run: &PastRun| {
             if promise.is_role {
                 // A primary that no replica confirms takes no writes.
-                run.promoted_us
-                    .filter(|_| run.process.slot.service == promise.slot.service && run.acknowledged > 0)
+                run.promoted_us.filter(|_| {
+                    run.process.slot.service == promise.slot.service && !run.acknowledged.is_empty()
+                })
             } else {
                 (run.process.slot == promise.slot).then_some(run.process.started_us)
             }
@@ -227,7 +229,7 @@ impl WorldFork {
             node: self.world.hosts[run.host].name.clone(),
             in_ms: count_ms(made_us, began_us),
             is_reachable: self.is_reachable(run.host),
-            has_raced: self.history.has_raced(run, forecast.viewer.known),
+            has_raced: self.history.has_raced(run, forecast.viewer),
             loss,
         })
     }

@@ -7,7 +7,7 @@ use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::{Command, DataChange};
 use quorate_state::{Evidence, State};
 
-use crate::choices::forecast::{NOISE_MS, TIME_TOLERANCE_MS};
+use crate::choices::forecast::{NOISE_MS, TIME_TOLERANCE_MS, ViewerHorizon};
 use crate::ground_truth::TrueEvent;
 use crate::host::folders::Writes;
 use crate::host::members::SimMembers;
@@ -23,8 +23,8 @@ pub(crate) struct PastRun {
     pub(crate) ended_us: Option<u64>,
     /// When the process became the primary of its service.
     pub(crate) promoted_us: Option<u64>,
-    /// The length of the log that the process has acknowledged as a primary.
-    pub(crate) acknowledged: usize,
+    /// Each length of the log that the process has acknowledged as a primary, and when it first did.
+    pub(crate) acknowledged: BTreeMap<usize, u64>,
     /// True if its folder continues earlier data.
     has_base: bool,
 }
@@ -38,8 +38,11 @@ pub(crate) enum TrueLoss {
         ms: Millis,
         since: WallMs,
     },
-    /// A primary lacks writes that an earlier primary acknowledged.
-    Acknowledged,
+    /// A primary lacks the writes that earlier primaries acknowledged in this span of time.
+    Acknowledged {
+        ms: Millis,
+        since: WallMs,
+    },
     Everything,
 }
 
@@ -49,7 +52,7 @@ impl TrueLoss {
         match self {
             Self::Nothing => 0,
             Self::Span { ms, .. } => ms.0,
-            Self::Acknowledged => u64::MAX / 4,
+            Self::Acknowledged { .. } => u64::MAX / 4,
             Self::Everything => u64::MAX / 2,
         }
     }
@@ -65,6 +68,16 @@ struct FailoverCause {
     close_silence_us: Option<u64>,
 }
 
+/// A decision for a standby copy.
+#[derive(Clone)]
+struct PastTakeover {
+    slot: SlotId,
+    decided: Token,
+    at_us: u64,
+    /// True if the slot had several standbys to choose from.
+    had_rivals: bool,
+}
+
 #[derive(Clone, Default)]
 pub(crate) struct RunHistory {
     /// By the serial of the process.
@@ -75,8 +88,7 @@ pub(crate) struct RunHistory {
     fenced: BTreeSet<(SlotId, Token)>,
     /// When the grace period ends for each claim on a lost node, if silence can end that claim.
     graces_end_us: BTreeMap<(SlotId, Token), u64>,
-    /// Each decision for a standby copy, with its entry and its time.
-    takeovers: Vec<(SlotId, Token, u64)>,
+    takeovers: Vec<PastTakeover>,
     /// The generation that each slot's newest folder was made from.
     bases: BTreeMap<SlotId, Option<Token>>,
 }
@@ -90,7 +102,7 @@ impl RunHistory {
                     process: process.clone(),
                     ended_us: None,
                     promoted_us: None,
-                    acknowledged: 0,
+                    acknowledged: BTreeMap::new(),
                     has_base: self.bases.get(&process.slot).is_some_and(Option::is_some),
                 };
                 self.runs.insert(process.serial, run);
@@ -104,7 +116,9 @@ impl RunHistory {
                 self.runs.entry(*serial).and_modify(|run| run.promoted_us = run.promoted_us.or(Some(now_us)));
             }
             TrueEvent::WritesAcknowledged { serial, length } => {
-                self.runs.entry(*serial).and_modify(|run| run.acknowledged = run.acknowledged.max(*length));
+                if let Some(run) = self.runs.get_mut(serial) {
+                    run.acknowledged.entry(*length).or_insert(now_us);
+                }
             }
             TrueEvent::PowerCut { host } => {
                 self.power_cuts.entry(*host).or_insert(now_us);
@@ -131,7 +145,12 @@ impl RunHistory {
                 self.fenced.insert((slot.clone(), *token));
             }
             Command::ChangeData(slot, DataChange::TakeStandby(_)) => {
-                self.takeovers.push((slot.clone(), state.current_token(), now_us));
+                self.takeovers.push(PastTakeover {
+                    slot: slot.clone(),
+                    decided: state.current_token(),
+                    at_us: now_us,
+                    had_rivals: state.standby_nodes(slot).len() > 1,
+                });
             }
             Command::ChangeData(slot, DataChange::Confirm { base, .. }) => {
                 self.bases.insert(slot.clone(), *base);
@@ -141,14 +160,17 @@ impl RunHistory {
     }
 
     /// True if chance decided whether this instance or another was placed first, and so took the emptiest node. Only what
-    /// came after `known`, the last entry that the viewer had, counts.
-    pub(crate) fn has_raced(&self, run: &PastRun, known: Token) -> bool {
+    /// came after the last entry that the viewer had counts.
+    pub(crate) fn has_raced(&self, run: &PastRun, viewer: ViewerHorizon) -> bool {
         let SimProcess { slot, token, started_us, .. } = &run.process;
+        let known = viewer.known;
         let Some(cause) = self.find_failover_cause(run) else { return false };
+        let mut earlier =
+            self.takeovers.iter().filter(|it| it.slot != *slot && known < it.decided && it.decided <= *token);
         // A standby usually reports its final lag after the pass that places the other instances, but it may be faster.
-        let is_overtaken = self.takeovers.iter().any(|(other, decided, at_us)| {
-            other != slot && known < *decided && decided <= token && *started_us <= at_us + NOISE_MS * 1_000
-        });
+        // And a minority cannot know which of several standbys has the newest copy.
+        let is_overtaken = earlier
+            .any(|it| *started_us <= it.at_us + NOISE_MS * 1_000 || (it.had_rivals && viewer.is_in_minority));
         is_overtaken
             || self.runs.values().any(|other| {
                 other.process.token > known
@@ -216,12 +238,18 @@ impl RunHistory {
         let read_write = |run: &PastRun, length: usize| {
             members.get(&run.process.serial).and_then(|member| member.log.get(length - 1)).copied()
         };
-        let mut earlier =
-            self.runs.values().filter(|run| run.acknowledged > 0 && run.promoted_us < primary.promoted_us);
-        if earlier.any(|run| read_write(run, run.acknowledged) != read_write(primary, run.acknowledged)) {
-            TrueLoss::Acknowledged
-        } else {
-            TrueLoss::Nothing
-        }
+        let earlier = self.runs.values().filter(|run| run.promoted_us < primary.promoted_us);
+        let lost_us = Vec::from_iter(earlier.flat_map(|run| {
+            let newest_first = run.acknowledged.iter().rev();
+            let lost = newest_first
+                .take_while(move |(length, _)| read_write(run, **length) != read_write(primary, **length));
+            lost.map(|(_, at_us)| *at_us)
+        }));
+        lost_us.iter().min().zip(lost_us.iter().max()).map_or(TrueLoss::Nothing, |(first_us, last_us)| {
+            TrueLoss::Acknowledged {
+                ms: Millis((last_us - first_us) / 1_000),
+                since: crate::host::true_wall_clock(*first_us),
+            }
+        })
     }
 }

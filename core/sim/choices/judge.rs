@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate_model::ids::NodeId;
-use quorate_state::plan_report::{Choice, ChoiceAction, Comeback, Decision, NodeLoss, Question};
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_state::State;
+use quorate_state::plan_report::{Choice, ChoiceAction, Comeback, Decision, NodeLoss, Question, WriteLoss};
 
 use crate::choices::conditions::{check_decision, check_race, check_viewer, is_gain_hidden};
 use crate::choices::forecast::{InstancePromise, JudgedForecast, PowerPromise, TrueOutcome};
@@ -109,12 +110,11 @@ impl ChoiceJudge {
         };
         let truth = self.waiting.find_outcome(&forecast, None, self.watch_until_us);
         let off_in_ms = self.waiting.find_power_cut(&host.name, forecast.made_us);
-        let lease = state.cluster.settings.terms.lease;
         let mut checks = check_forecast(&forecast, &truth);
         checks.push((Invariant::WhatIsForetoldToRunRunsThere, choice_target::check_listed(loss, host)));
         checks.push((
             Invariant::AFailoverWaitsForTheForetoldEvidence,
-            loss_trigger::check_triggers(&forecast, &triggers, &truth, off_in_ms, lease),
+            loss_trigger::check_triggers(&forecast, &triggers, &truth, off_in_ms, state),
         ));
         let title = format!("on {}, if {} dies", start.world.hosts[*viewer].name, host.name);
         let mut lines = forecast.describe_beside(&truth);
@@ -304,6 +304,9 @@ impl ShownDecision<'_> {
             self.start.now_us(),
             self.start.find_horizon(self.viewer),
         );
+        for promise in forecast.promises.iter_mut().filter(|it| it.loss == WriteLoss::Nothing) {
+            promise.loss = self.find_decided_loss(state, &promise.slot).unwrap_or(promise.loss);
+        }
         let hosts = &self.start.world.hosts;
         // No viewer can tell a dead host from one that is cut off. After a reboot, an instance without data is placed again.
         if let ChoiceAction::BringBack { node } = &choice.action
@@ -320,6 +323,21 @@ impl ShownDecision<'_> {
             }
         }
         Some(forecast)
+    }
+
+    /// The loss that the log has announced for data on which nothing has run yet. No choice is to blame for it.
+    fn find_decided_loss(&self, state: &State, slot: &SlotId) -> Option<WriteLoss> {
+        let data = state.data.get(slot)?;
+        let generation = data.home.as_ref()?.generation;
+        let mut runs = self.start.history.runs.values();
+        let is_unused = !runs.any(|run| run.process.slot == *slot && run.process.token >= generation);
+        let left = data.displaced.last().filter(|_| is_unused)?;
+        let span = state.standbys.get(slot).and_then(|it| it.takeover.as_ref()?.loss);
+        Some(match span {
+            _ if left.started_empty => WriteLoss::Everything,
+            Some(ms) => WriteLoss::UpTo { ms },
+            None => WriteLoss::Unknown,
+        })
     }
 
     fn describe(&self, action: &ChoiceAction, mut lines: Vec<String>) -> FindSubject {

@@ -29,9 +29,11 @@ fn is_within(loss: TrueLoss, bound: WriteLoss) -> bool {
     match (loss, bound) {
         (TrueLoss::Nothing, _) | (_, WriteLoss::Unknown | WriteLoss::Everything) => true,
         (TrueLoss::Everything, _) | (_, WriteLoss::Nothing) => false,
-        (TrueLoss::Span { ms, .. }, WriteLoss::UpTo { ms: most }) => ms - ROUNDING <= most,
-        (TrueLoss::Span { since, .. }, WriteLoss::Since { at }) => since + ROUNDING >= at,
-        // The simulated database does not record when it made a write.
-        (TrueLoss::Acknowledged, WriteLoss::UpTo { .. } | WriteLoss::Since { .. }) => true,
+        (TrueLoss::Span { ms, .. } | TrueLoss::Acknowledged { ms, .. }, WriteLoss::UpTo { ms: most }) => {
+            ms - ROUNDING <= most
+        }
+        (TrueLoss::Span { since, .. } | TrueLoss::Acknowledged { since, .. }, WriteLoss::Since { at }) => {
+            since + ROUNDING >= at
+        }
     }
 }

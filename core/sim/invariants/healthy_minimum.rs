@@ -19,21 +19,30 @@ use crate::host::process::SimProcess;
 /// How long a process's start or exit may take to reach the leader and affect a decision.
 const REPORT_DELAY: Millis = Millis(1_500);
 
-/// When a process of each slot last ended, as a boot count and clock reading of every host.
-///
-/// The report delay is measured on the leader's clock. A leader whose host was paused, or whose process was paused
-/// briefly, has missed events and cannot detect that.
 #[derive(Clone, Default)]
-pub(super) struct MinimumChecker(BTreeMap<SlotId, Vec<(u64, BootMs)>>);
+pub(super) struct MinimumChecker {
+    /// When a process of each slot last ended, as a boot count and clock reading of every host.
+    ///
+    /// The report delay is measured on the leader's clock. A leader whose host was paused, or whose process was paused
+    /// briefly, has missed events and cannot detect that.
+    ends: BTreeMap<SlotId, Vec<(u64, BootMs)>>,
+    /// The claims that have long been healthy in a cell.
+    pub(super) healthy_in_cell: BTreeSet<(SlotId, Token)>,
+}
 
 impl MinimumChecker {
     pub(super) fn observe_event(&mut self, event: &TrueEvent, hosts: &[SimHost], now_us: u64) {
         if let TrueEvent::Ended { process, .. } | TrueEvent::Sickened { process } = event
             && now_us >= process.ready_us
         {
-            let clocks = hosts.iter().map(|host| (host.boots, attentive_clock(host, now_us))).collect();
-            self.0.insert(process.slot.clone(), clocks);
+            self.note_running(process.slot.clone(), hosts, now_us);
         }
+    }
+
+    /// Notes that the slot has been healthy until now.
+    pub(super) fn note_running(&mut self, slot: SlotId, hosts: &[SimHost], now_us: u64) {
+        let clocks = hosts.iter().map(|host| (host.boots, attentive_clock(host, now_us))).collect();
+        self.ends.insert(slot, clocks);
     }
 
     /// Checks a leader's plan against the processes that run when the plan is made.
@@ -51,7 +60,7 @@ impl MinimumChecker {
         let stopped: BTreeSet<&SlotId> = copies.iter().map(|(slot, _)| *slot).collect();
         for (slot, token) in &copies {
             let Some(service) = state.services.get(&slot.service) else { continue };
-            if !state.is_replica(service, slot) || !has_long_been_healthy(slot, *token, hosts, now_us) {
+            if !state.is_replica(service, slot) || !self.has_long_been_healthy(slot, *token, hosts, now_us) {
                 continue;
             }
             let others = state.replica_slots(service);
@@ -83,6 +92,23 @@ impl MinimumChecker {
         Ok(())
     }
 
+    /// True if the claim's process has been healthy long enough for the leader to know, and is not being stopped.
+    pub(super) fn has_long_been_healthy(
+        &self,
+        slot: &SlotId,
+        token: Token,
+        hosts: &[SimHost],
+        now_us: u64,
+    ) -> bool {
+        self.healthy_in_cell.contains(&(slot.clone(), token))
+            || processes_of(slot, hosts).any(|(host, process)| {
+                let run = host.guard_state.registry.get(slot).filter(|run| run.serial == process.serial);
+                process.token == token
+                    && now_us.saturating_sub(process.ready_us) > REPORT_DELAY.0 * 1_000
+                    && run.is_some_and(|run| run.phase == InstancePhase::Running)
+            })
+    }
+
     /// True if the slot has a ready process, or had one so recently that the report of its exit may still be in
     /// transit.
     pub(super) fn has_run_lately(
@@ -92,7 +118,7 @@ impl MinimumChecker {
         hosts: &[SimHost],
         now_us: u64,
     ) -> bool {
-        let ended = self.0.get(slot).and_then(|clocks| clocks.get(leader.index));
+        let ended = self.ends.get(slot).and_then(|clocks| clocks.get(leader.index));
         let lately = ended.is_some_and(|(boots, at)| {
             *boots == leader.boots && attentive_clock(leader, now_us).duration_since(*at) <= REPORT_DELAY
         });
@@ -149,14 +175,4 @@ fn processes_of<'a>(
 ) -> impl Iterator<Item = (&'a SimHost, &'a SimProcess)> {
     let all = hosts.iter().flat_map(|host| host.processes.iter().map(move |process| (host, process)));
     all.filter(move |(_, process)| process.slot == *slot)
-}
-
-/// True if the claim's process has been healthy long enough for the leader to know, and is not being stopped.
-pub(super) fn has_long_been_healthy(slot: &SlotId, token: Token, hosts: &[SimHost], now_us: u64) -> bool {
-    processes_of(slot, hosts).any(|(host, process)| {
-        let run = host.guard_state.registry.get(slot).filter(|run| run.serial == process.serial);
-        process.token == token
-            && now_us.saturating_sub(process.ready_us) > REPORT_DELAY.0 * 1_000
-            && run.is_some_and(|run| run.phase == InstancePhase::Running)
-    })
 }

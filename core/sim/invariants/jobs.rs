@@ -22,11 +22,18 @@ use crate::raft_log::SimLogEntry;
 /// One incarnation of a job. A deletion or a recovery starts a new one, in which run numbers restart.
 type JobLife = (ServiceName, Epoch, Option<Token>);
 
+#[derive(Clone)]
+struct ScheduleEdit {
+    /// The true time.
+    at: WallMs,
+    /// The numbers of the runs that had an attempt by then. They may continue.
+    begun_runs: BTreeSet<u64>,
+}
+
 #[derive(Clone, Default)]
 pub(super) struct JobChecker {
     deletions: BTreeMap<ServiceName, BTreeSet<Token>>,
-    /// Each change of a schedule, with its true time.
-    edits: BTreeMap<ServiceName, BTreeMap<Token, WallMs>>,
+    edits: BTreeMap<ServiceName, BTreeMap<Token, ScheduleEdit>>,
     /// The lowest and highest offset that any wall clock has had.
     offsets_ms: (i64, i64),
     runs_by_tick: BTreeMap<(JobLife, String), String>,
@@ -68,7 +75,12 @@ impl JobChecker {
 
     pub(super) fn observe_edits(&mut self, at: Token, state: &State, now_us: u64) {
         for (name, _) in state.jobs.iter().filter(|(_, job)| job.schedule_revision == at.revision) {
-            self.edits.entry(name.clone()).or_default().insert(at, WallMs(3_600_000 + now_us / 1_000));
+            let begun = state.open_runs_of(name).filter(|(_, run)| run.all_attempts().next().is_some());
+            let edit = ScheduleEdit {
+                at: WallMs(3_600_000 + now_us / 1_000),
+                begun_runs: begun.map(|(key, _)| key.number).collect(),
+            };
+            self.edits.entry(name.clone()).or_default().insert(at, edit);
         }
     }
 
@@ -106,24 +118,24 @@ impl JobChecker {
     }
 
     pub(super) fn check_after_edit(&self, process: &SimProcess) -> CheckResult {
-        let [trigger, attempt, shards, at] =
-            ["TRIGGER", "ATTEMPT", "SHARDS", "SCHEDULED_AT"].map(|name| read_variable(process, name));
+        let [trigger, run, at] = ["TRIGGER", "RUN", "SCHEDULED_AT"].map(|name| read_variable(process, name));
         let edit =
             self.edits.get(&process.slot.service).and_then(|all| all.range(..process.token).next_back());
-        // A run that had partly started before the edit may continue.
-        let is_first_start = [trigger, attempt, shards] == ["schedule", "1", "1"];
-        let Some((_, edited_at)) =
-            edit.filter(|(token, _)| is_first_start && token.epoch == process.token.epoch)
+        let Some((_, edit)) =
+            edit.filter(|(token, _)| trigger == "schedule" && token.epoch == process.token.epoch)
         else {
             return Ok(());
         };
+        if run.parse().is_ok_and(|number| edit.begun_runs.contains(&number)) {
+            return Ok(());
+        }
         // A leader with a wrong clock relies on other nodes' clock readings, which may have been delayed.
         let slack =
             Millis(self.offsets_ms.0.unsigned_abs() + if self.offsets_ms == (0, 0) { 0 } else { 30_000 });
         let due =
             at.parse::<jiff::Timestamp>().map_err(|error| error.to_string())?.as_millisecond().unsigned_abs();
-        if WallMs(due) + slack < *edited_at {
-            return Err(format!("{} runs for {due}, and was edited at {}", process.slot, edited_at.0));
+        if WallMs(due) + slack < edit.at {
+            return Err(format!("{} runs for {due}, and was edited at {}", process.slot, edit.at.0));
         }
         Ok(())
     }

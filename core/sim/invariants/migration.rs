@@ -21,6 +21,8 @@ pub(super) struct MigrationChecker {
     installed_state: BTreeMap<(usize, SlotId, Token), (OperationId, u64)>,
     /// Staged copies that were installed: from then on the slot's own folder is the newest.
     installed_copies: BTreeSet<(usize, OperationId)>,
+    /// The last write of each slot's last process on each host. It is still known when the host's disk is replaced.
+    last_writes: BTreeMap<(usize, SlotId), u64>,
     /// True after a recovery. A start from the previous history may still arrive, and its operation id may have been
     /// reused.
     has_forked: bool,
@@ -31,8 +33,13 @@ impl MigrationChecker {
         Self { has_forked: true, ..Self::default() }
     }
 
-    pub(super) fn observe_event(&mut self, event: &TrueEvent) {
+    pub(super) fn observe_event(&mut self, event: &TrueEvent, hosts: &[SimHost]) {
         match event {
+            TrueEvent::Ended { host, process, .. } => {
+                let saved = hosts[*host].disk.folders.writes_in_place(&process.slot);
+                let last = if saved.writer == process.serial { saved.last } else { 0 };
+                self.last_writes.insert((*host, process.slot.clone()), last);
+            }
             TrueEvent::StateFetched { from, to, operation } => {
                 self.fetched_from.insert((*to, *operation), *from);
             }
@@ -68,15 +75,14 @@ impl MigrationChecker {
             }
             return Err(format!("{} starts on host {host} from state that was never fetched", process.slot));
         };
-        // The source's disk has since been overwritten with a copy of another host's disk, so its former state is
-        // unknown.
-        if source.disk.machine != source.machine_id() {
-            return Ok(());
-        }
         let staged = source.disk.staged_copies.get(&operation);
         let staged = staged.filter(|_| !self.installed_copies.contains(&(source.index, operation)));
-        let left =
-            staged.map_or_else(|| source.disk.folders.writes_in_place(&process.slot).last, |it| it.last);
+        let left = if source.disk.machine == source.machine_id() {
+            staged.map_or_else(|| source.disk.folders.writes_in_place(&process.slot).last, |it| it.last)
+        } else {
+            // The disk is a copy of another host's by now.
+            self.last_writes.get(&(source.index, process.slot.clone())).copied().unwrap_or(0)
+        };
         if content < left {
             return Err(format!(
                 "{} starts on host {host} with state {content}; host {} had come to {left}",

@@ -6,6 +6,7 @@ mod acknowledged;
 mod agreement;
 mod backups;
 mod capacity;
+mod cell_instances;
 pub(crate) mod choice_advice;
 pub(crate) mod choice_effect;
 pub(crate) mod choice_loss;
@@ -38,6 +39,7 @@ mod jobs;
 mod kept_data;
 mod kept_databases;
 mod lease;
+mod least_patience;
 mod liveness;
 mod look;
 pub(crate) mod loss_trigger;
@@ -207,13 +209,10 @@ impl InvariantCheckers {
                 self.name_breach(Invariant::OneFenceForEachTargetAtATime, alone)?;
                 let downward = preemption::check_preemptions(state, observed, plan, ctx);
                 self.name_breach(Invariant::PreemptionIsOnlyDownward, downward)?;
-                // Instances in a cell run on none of this world's hosts, so the checker would count them as missing.
-                if !ctx.has_cell {
-                    let kept = self.minimum.check_plan(state, observed, plan, hosts, ctx.now_us);
-                    self.name_breach(Invariant::AnOperationNeverBreaksAMinimum, kept)?;
-                    let spared = start_first::check_plan(&self.minimum, planned, hosts, ctx.now_us);
-                    self.name_breach(Invariant::StartFirstKeepsTheHealthyCount, spared)?;
-                }
+                let kept = self.minimum.check_plan(state, observed, plan, hosts, ctx.now_us);
+                self.name_breach(Invariant::AnOperationNeverBreaksAMinimum, kept)?;
+                let spared = start_first::check_plan(&self.minimum, planned, hosts, ctx.now_us);
+                self.name_breach(Invariant::StartFirstKeepsTheHealthyCount, spared)?;
                 // Planted bugs change plans, and each bug must be found by its own checker, not by this one.
                 let is_compared = !ctx.has_planted_bugs()
                     || self.only_invariant == Some(Invariant::WorkingByChangesEqualsAFullPass);
@@ -240,7 +239,7 @@ impl InvariantCheckers {
         self.name_breach(Invariant::HeldDataStayWhereTheyAre, stayed)?;
         self.stack_files.observe_event(event);
         self.lease.observe_event(event, hosts, ctx.now_us);
-        self.migration.observe_event(event);
+        self.migration.observe_event(event, hosts);
         copy_trust::observe_event(&mut ctx.copy_truth, event);
         if let TrueEvent::Committed { state, .. } = event {
             let real = copy_trust::check_no_false_revert(&ctx.copy_truth, state);
@@ -270,11 +269,12 @@ impl InvariantCheckers {
             }
             TrueEvent::Spawned { host, process }
                 if known.services.get(&process.slot.service).is_some_and(|service| service.exclusive)
-                    && !self.releases.scaled.contains(&process.slot.service) =>
+                    && !self.releases.was_one_of_several(process) =>
             {
                 let excused = self.excused_hosts(hosts, ctx.now_us);
                 let together = release_pairs::check_start(*host, process, hosts, |there, other| {
-                    self.evidence.is_excused_beside((there, other), process, &excused)
+                    self.releases.was_one_of_several(other)
+                        || self.evidence.is_excused_beside((there, other), process, &excused)
                         || self.evidence.is_excused_beside((*host, process), other, &excused)
                 });
                 self.name_breach(Invariant::NoExclusivePairRunsOnTwoHosts, together)

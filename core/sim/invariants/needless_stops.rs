@@ -1,17 +1,14 @@
 //! Checks that no instance is stopped for want of a lease unless the majority could start it elsewhere and two copies would
 //! do harm, and that none is stopped before its patience is over.
 //!
-//! The table of the safety model is written out again here, for services without relations. A node cannot follow a decision
+//! [`super::least_patience`] writes the table of the safety model out again. A node cannot follow a decision
 //! that it has not heard of. So an instance counts as protected only once its node has been in touch with the leader for a
 //! while, during which nothing changed that the table depends on.
 
 use std::collections::BTreeMap;
 
-use quorate_model::data::MaxLoss;
-use quorate_model::ids::{Epoch, NodeId, Revision, SlotId};
+use quorate_model::ids::{Epoch, NodeId, Revision};
 use quorate_model::observation::ExitKind;
-use quorate_model::patience::IsolationDefault;
-use quorate_model::spec::Priority;
 use quorate_model::units::{BootMs, Millis};
 use quorate_state::State;
 
@@ -21,12 +18,10 @@ use crate::host::SimHost;
 use crate::host::context::SimContext;
 use crate::host::process::SimProcess;
 use crate::inject_fault::find_leader;
-use crate::invariants::data_history::is_stack_without_files;
+use crate::invariants::least_patience::find_least_patience;
 
 /// Enough for a plan, its commit and a call of the guard.
 const LEARNING_US: u64 = 1_000_000;
-/// Longer than any world.
-const FOR_EVER: Millis = Millis(86_400_000);
 
 /// The least patience of an instance, and the versions of what it follows from.
 #[derive(Clone, Copy, PartialEq)]
@@ -136,42 +131,14 @@ fn is_in_touch(state: &State, host: &SimHost, now_us: u64) -> bool {
 fn find_entitlement(state: &State, node: &NodeId, process: &SimProcess) -> Option<Entitlement> {
     let slot = &process.slot;
     let service = state.services.get(&slot.service)?;
-    let patience = service.spec.patience.or_else(|| look_up_table(state, node, slot))?;
     let mut claims = state.slots.get(slot)?.claims.iter();
-    let is_judged = claims.any(|claim| claim.token == process.token && claim.stop.is_none())
-        && service.spec.relations().with.is_none()
-        && !state.referrers.contains_key(&slot.service)
-        && state.find_delegation(&slot.service).is_none();
-    let basis = (state.cluster.epoch, state.cluster.settings_changed, service.changed);
-    is_judged.then_some(Entitlement { patience, basis })
-}
-
-fn look_up_table(state: &State, node: &NodeId, slot: &SlotId) -> Option<Millis> {
-    let service = state.services.get(&slot.service)?;
-    let spec = &service.spec;
-    if state.on_isolation != IsolationDefault::Auto || spec.priority == Priority::Low {
+    // A cell stops its parent's instances when its own lease expires.
+    if !claims.any(|claim| claim.token == process.token && claim.stop.is_none())
+        || state.find_delegation(&slot.service).is_some()
+    {
         return None;
     }
-    if let Some(policy) = &spec.primary {
-        let is_replica = state.primaries.get(&spec.name)?.serving()?.slot != *slot && spec.replicas > 1;
-        return is_replica
-            .then(|| Millis(6 * state.cluster.settings.terms.lease.0).min(policy.rebuild_after));
-    }
-    let is_pinned = spec
-        .placement
-        .constraints
-        .iter()
-        .any(|rule| rule.attribute == "node" && rule.equal && rule.value == node.as_str());
-    let has_data = spec.state.dir.is_some()
-        && !is_stack_without_files(state, slot)
-        && state.data_home(slot).is_some_and(|home| home.node == *node);
-    let blip = Millis(15_000.min(3 * state.cluster.settings.terms.lease.0));
-    match (spec.standby_loss_limit(), state.max_loss_of(&spec.name)) {
-        _ if is_pinned || state.nodes.len() == 1 => Some(FOR_EVER),
-        // A tight limit leaves no time for patience.
-        (Some(limit), _) => (has_data && limit >= Millis(60_000)).then_some(blip),
-        (None, _) if !service.exclusive => Some(FOR_EVER),
-        (None, MaxLoss::Nothing) => has_data.then_some(FOR_EVER),
-        (None, MaxLoss::All) => has_data.then_some(blip),
-    }
+    let patience = find_least_patience(state, node, slot)?;
+    let basis = (state.cluster.epoch, state.cluster.settings_changed, service.changed);
+    Some(Entitlement { patience, basis })
 }

@@ -1,6 +1,6 @@
 //! Checks that preemption stops only instances of lower priority, and only if that lets a more important one run.
 //!
-//! Whenever a wanted instance is stopped without another reason, a slot of higher priority must fit afterwards.
+//! Whenever a plan names a wanted instance as a victim, or stops it without another reason, a slot of higher priority must fit afterwards.
 
 use std::collections::BTreeMap;
 
@@ -37,79 +37,7 @@ pub(super) fn check_preemptions(
         stops.iter().filter(|((slot, _), operation)| operation.is_none() && !leaves(slot))
     {
         let Some((service, claim)) = preempted_claim(state, slot, *token) else { continue };
-        // Not a preemption: after a recovery nothing can start under this claim, so it is stopped to be granted again.
-        let heard = observed.nodes.get(&claim.node).and_then(|heard| heard.report.slots.get(slot));
-        let is_late = |known: &SlotReport| {
-            known.instance.as_ref().is_some_and(|instance| state.may_run_elsewhere_after(&instance.phase))
-        };
-        if heard.is_some_and(|known| known.highest_token > *token || is_late(known)) {
-            continue;
-        }
-        // Not a preemption: a node that was proven dead returns, and runs nothing under a claim from before a recovery.
-        let is_old = state.cluster.recovery.as_ref().is_some_and(|recovery| claim.since < recovery.begun);
-        let instance = heard.and_then(|known| known.instance.as_ref()).filter(|it| it.id.token == *token);
-        let is_idle = instance.is_none_or(|it| !it.phase.may_run() || it.phase == InstancePhase::Starting);
-        if is_old && is_idle && state.nodes.get(&claim.node).is_some_and(|node| node.proof().is_some()) {
-            continue;
-        }
-        // Not a preemption: after a recovery, every member restarts as a replica.
-        if service.spec.has_primary() && state.predates_recovery(claim) {
-            continue;
-        }
-        // Not a preemption: an operator chose other data, or withdrew the choice that the claim was granted for.
-        let choice = state.data.get(slot).and_then(|data| data.choice.as_ref());
-        if choice.is_some_and(|choice| *token <= choice.token)
-            || state.data_readiness(slot, claim) == DataReadiness::Superseded
-        {
-            continue;
-        }
-        // Not a preemption: the node could not prepare the folder, so nothing has run under this claim.
-        let folders = observed.deleted_data.get(&claim.node).and_then(|it| it.state_folders.as_ref());
-        if folders.is_some_and(|report| report.find_failure(slot, *token).is_some()) {
-            continue;
-        }
-        // Not a preemption: a failed release stops its new version, to see whether that has changed its data.
-        if state.is_halted_for_inspection(&slot.service) {
-            continue;
-        }
-        // Not a preemption: the spare of a replaced release makes way for that of the next one.
-        if state.is_wanted_spare(slot) && claim.version < service.version {
-            continue;
-        }
-        // Not a preemption: a release starts afresh what it has inherited in a bad state from the release before it.
-        let change = state.find_member_change(&slot.service);
-        let is_inherited = change.is_some_and(|(_, candidate, _)| claim.since < candidate.since);
-        if is_inherited && instance.is_some_and(|it| !it.is_healthy()) {
-            continue;
-        }
-        // Not a preemption: an address holder reserves nothing, and follows the instances of its service.
-        if service.spec.origin.address_of.is_some() {
-            continue;
-        }
-        // Not a preemption: an outdated instance has the data that another service waits for.
-        let holds_awaited_data = plan.waiting.values().flatten().any(|line| {
-            let WaitCause::Relation { detail, .. } = &line.cause else { return false };
-            matches!(&**detail, RelationWait::EarlierWriter { writer, .. } if writer == *slot)
-        });
-        if holds_awaited_data && claim.version < service.version {
-            continue;
-        }
-        // Not a preemption: the node has reported that the instance's engine or link does not work.
-        if observed.nodes.get(&claim.node).is_some_and(|heard| is_sick(&heard.report)) {
-            continue;
-        }
-        // Not a preemption: the instance breaks a relation, or makes way for the stop of a service that it depends on.
-        let is_awaited = |line: &Waiting| {
-            matches!(
-                line.cause,
-                WaitCause::Relation { .. }
-                    | WaitCause::Operator(_)
-                    | WaitCause::Other(WaitReason::StepRunning(_))
-            )
-        };
-        let depends = service.spec.relations().with.is_some() || !service.spec.relations().needs.is_empty();
-        if state.find_broken_relation(slot, claim).is_some()
-            || (depends && plan.waiting.values().flatten().any(is_awaited))
+        if !is_named_as_victim(plan, slot) && has_other_reason(state, observed, plan, (slot, claim), service)
         {
             continue;
         }
@@ -131,6 +59,96 @@ pub(super) fn check_preemptions(
         }
     }
     Ok(())
+}
+
+fn is_named_as_victim(plan: &Plan, slot: &SlotId) -> bool {
+    plan.waiting.values().flatten().any(|line| {
+        matches!(&line.cause, WaitCause::Other(WaitReason::MakingRoom(_, victims)) if victims.contains(slot))
+    })
+}
+
+/// True if what the leader knows justifies the stop without a preemption.
+fn has_other_reason(
+    state: &State,
+    observed: &Observed,
+    plan: &Plan,
+    (slot, claim): (&SlotId, &Claim),
+    service: &ServiceRecord,
+) -> bool {
+    let token = &claim.token;
+    // After a recovery nothing can start under this claim, so it is stopped to be granted again.
+    let heard = observed.nodes.get(&claim.node).and_then(|heard| heard.report.slots.get(slot));
+    let is_late = |known: &SlotReport| {
+        known.instance.as_ref().is_some_and(|instance| state.may_run_elsewhere_after(&instance.phase))
+    };
+    if heard.is_some_and(|known| known.highest_token > *token || is_late(known)) {
+        return true;
+    }
+    // A node that was proven dead returns, and runs nothing under a claim from before a recovery.
+    let is_old = state.cluster.recovery.as_ref().is_some_and(|recovery| claim.since < recovery.begun);
+    let instance = heard.and_then(|known| known.instance.as_ref()).filter(|it| it.id.token == *token);
+    let is_idle = instance.is_none_or(|it| !it.phase.may_run() || it.phase == InstancePhase::Starting);
+    if is_old && is_idle && state.nodes.get(&claim.node).is_some_and(|node| node.proof().is_some()) {
+        return true;
+    }
+    // After a recovery, every member restarts as a replica.
+    if service.spec.has_primary() && state.predates_recovery(claim) {
+        return true;
+    }
+    // An operator chose other data, or withdrew the choice that the claim was granted for.
+    let choice = state.data.get(slot).and_then(|data| data.choice.as_ref());
+    if choice.is_some_and(|choice| *token <= choice.token)
+        || state.data_readiness(slot, claim) == DataReadiness::Superseded
+    {
+        return true;
+    }
+    // The node could not prepare the folder, so nothing has run under this claim.
+    let folders = observed.deleted_data.get(&claim.node).and_then(|it| it.state_folders.as_ref());
+    if folders.is_some_and(|report| report.find_failure(slot, *token).is_some()) {
+        return true;
+    }
+    // A failed release stops its new version, to see whether that has changed its data.
+    if state.is_halted_for_inspection(&slot.service) {
+        return true;
+    }
+    // The spare of a replaced release makes way for that of the next one.
+    if state.is_wanted_spare(slot) && claim.version < service.version {
+        return true;
+    }
+    // A release starts afresh what it has inherited in a bad state from the release before it.
+    let change = state.find_member_change(&slot.service);
+    let is_inherited = change.is_some_and(|(_, candidate, _)| claim.since < candidate.since);
+    if is_inherited && instance.is_some_and(|it| !it.is_healthy()) {
+        return true;
+    }
+    // An address holder reserves nothing, and follows the instances of its service.
+    if service.spec.origin.address_of.is_some() {
+        return true;
+    }
+    // An outdated instance has the data that another service waits for.
+    let holds_awaited_data = plan.waiting.values().flatten().any(|line| {
+        let WaitCause::Relation { detail, .. } = &line.cause else { return false };
+        matches!(&**detail, RelationWait::EarlierWriter { writer, .. } if writer == slot)
+    });
+    if holds_awaited_data && claim.version < service.version {
+        return true;
+    }
+    // The node has reported that the instance's engine or link does not work.
+    if observed.nodes.get(&claim.node).is_some_and(|heard| is_sick(&heard.report)) {
+        return true;
+    }
+    // The instance breaks a relation, or makes way for the stop of a service that it depends on.
+    let is_awaited = |line: &Waiting| {
+        matches!(
+            line.cause,
+            WaitCause::Relation { .. }
+                | WaitCause::Operator(_)
+                | WaitCause::Other(WaitReason::StepRunning(_))
+        )
+    };
+    let depends = service.spec.relations().with.is_some() || !service.spec.relations().needs.is_empty();
+    state.find_broken_relation(slot, claim).is_some()
+        || (depends && plan.waiting.values().flatten().any(is_awaited))
 }
 
 fn is_sick(report: &NodeReport) -> bool {

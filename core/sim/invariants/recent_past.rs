@@ -5,9 +5,12 @@
 //! two network transits ago. A process that stood still reads old messages as new when it continues, and cannot know
 //! that, so the horizon moves back past any such stall that ended recently.
 
+use std::collections::BTreeMap;
+
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::units::Millis;
 
+use crate::cells::find_parent_claim;
 use crate::ground_truth::TrueEvent;
 use crate::host::SimHost;
 use crate::host::messages::SimMessage;
@@ -25,6 +28,8 @@ pub(super) struct PastProcess {
     pub(super) serial: u64,
     pub(super) slot: SlotId,
     pub(super) token: Token,
+    /// In a cell, the parent's claim that it runs.
+    pub(super) parent_claim: Option<(SlotId, Token)>,
     pub(super) has_data: bool,
     pub(super) started_us: u64,
     pub(super) ready_us: u64,
@@ -67,6 +72,8 @@ pub(super) struct PastHost {
 pub(super) struct RecentPast {
     pub(super) processes: Vec<PastProcess>,
     pub(super) hosts: Vec<PastHost>,
+    /// When the leader of a cell could last believe that each slot is healthy there.
+    pub(super) healthy_in_cell_us: BTreeMap<SlotId, u64>,
     /// The start and end of each stall of a node process.
     stalls: Vec<(u64, u64)>,
 }
@@ -88,6 +95,7 @@ impl RecentPast {
                 serial: process.serial,
                 slot: process.slot.clone(),
                 token: process.token,
+                parent_claim: find_parent_claim(process),
                 has_data: process.spec.state.dir.is_some(),
                 started_us: process.started_us,
                 ready_us: process.ready_us,

@@ -111,7 +111,13 @@ impl RelationHistory {
         has_run_lately: &dyn Fn(&SlotId) -> bool,
     ) -> CheckResult {
         for command in &plan.commands {
-            let Command::Grant { slot, operation: None, .. } = command else { continue };
+            // A move is judged when it stops the instance. From then on, the instance is better off anywhere than nowhere.
+            let slot = match command {
+                Command::Grant { slot, operation: None, .. } => Some(slot),
+                Command::Advance { .. } => disturbed_instance(state, command).map(|(slot, _)| slot),
+                _ => None,
+            };
+            let Some(slot) = slot else { continue };
             let prerequisites = state
                 .services
                 .get(&slot.service)
@@ -125,7 +131,7 @@ impl RelationHistory {
                     state.replica_slots(other).chain(state.wanted_spare(name)).any(|it| has_run_lately(&it))
                 };
                 if !is_ready && state.is_start_gated_by(&slot.service, other) {
-                    return Err(format!("{slot} is granted although {name} is not ready"));
+                    return Err(format!("{slot} is placed although {name} is not ready"));
                 }
             }
         }

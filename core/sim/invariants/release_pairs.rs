@@ -4,7 +4,7 @@ use crate::ground_truth::CheckResult;
 use crate::host::SimHost;
 use crate::host::process::SimProcess;
 
-/// `process` has just started, and belongs to an exclusive service that has never had several replicas.
+/// `process` has just started, and was granted while its exclusive service had one replica.
 pub(crate) fn check_start(
     host: usize,
     process: &SimProcess,

@@ -1,8 +1,8 @@
 //! Shows each change of State to the checkers of releases, together with the command that made it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::ids::{Revision, ServiceName};
+use quorate_model::ids::{Revision, ServiceName, Token};
 use quorate_state::command::{Actor, Command, Proposal};
 use quorate_state::{ReleaseFate, State};
 
@@ -13,6 +13,7 @@ use super::{release_outcomes, release_steps, release_trials};
 use crate::ground_truth::CheckResult;
 use crate::host::SimHost;
 use crate::host::context::SimContext;
+use crate::host::process::SimProcess;
 use crate::{CoverageEvent, Invariant};
 
 /// The result of each check, with its invariant.
@@ -24,11 +25,15 @@ pub(super) struct ReleaseHistory {
     servers: ServerChecker,
     /// The services that were changed singly since a release last named them.
     pub(super) edited: BTreeSet<ServiceName>,
-    /// The services that have had several replicas, which may rightly be on several hosts.
-    pub(super) scaled: BTreeSet<ServiceName>,
+    /// The last entry at which each service had several replicas. What was granted until then may be on several hosts.
+    scaled: BTreeMap<ServiceName, Token>,
 }
 
 impl ReleaseHistory {
+    pub(super) fn was_one_of_several(&self, process: &SimProcess) -> bool {
+        self.scaled.get(&process.slot.service).is_some_and(|last| process.token <= *last)
+    }
+
     pub(super) fn check_entry(
         &mut self,
         before: &State,
@@ -38,7 +43,7 @@ impl ReleaseHistory {
         ctx: &mut SimContext,
     ) -> Verdicts {
         let several = after.services.iter().filter(|(_, service)| service.spec.replicas > 1);
-        self.scaled.extend(several.map(|(name, _)| name.clone()));
+        self.scaled.extend(several.map(|(name, _)| (name.clone(), after.current_token())));
         // Around a recovery, one State does not follow from the other.
         if is_recovery(before, after) || after.revision != Revision(before.revision.0 + 1) {
             self.note_edits(before, after, true);

@@ -6,7 +6,7 @@ use quorate_state::command::Command;
 use quorate_state::plan_report::Plan;
 use quorate_state::{RolloutStage, State};
 
-use super::healthy_minimum::{MinimumChecker, has_long_been_healthy};
+use super::healthy_minimum::MinimumChecker;
 use crate::ground_truth::CheckResult;
 use crate::host::SimHost;
 
@@ -27,7 +27,7 @@ pub(super) fn check_plan(
         // An old instance that returns with its node after the rollout is replaced without a spare.
         let is_rolling = state.running_rollout(name) == Some(*operation)
             && state.rollouts.get(name).is_some_and(|it| it.stage != RolloutStage::Done);
-        if !is_rolling || !has_long_been_healthy(slot, *token, hosts, now_us) {
+        if !is_rolling || !past.has_long_been_healthy(slot, *token, hosts, now_us) {
             continue;
         }
         stopped.push(slot);

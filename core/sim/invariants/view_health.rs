@@ -18,12 +18,14 @@ pub(super) fn check_health(look: &Look<'_>) -> CheckResult {
             return Err(format!("it says {:?}, but no such process has run lately", row.why.verdict));
         }
     }
-    // The instances of a cell run in another world.
-    for service in look.view.services.values().filter(|_| !look.ctx.has_cell) {
+    for service in look.view.services.values() {
         let healthy = recent.iter().filter(|past| {
             past.slot.service == service.name && past.was_healthy_between(look.horizon_us, look.ctx.now_us)
         });
-        let healthy: BTreeSet<u32> = healthy.map(|past| past.slot.ordinal).collect();
+        let in_cell = look.past.healthy_in_cell_us.range(quorate_state::slot_range(&service.name));
+        let in_cell = in_cell.filter(|(_, until_us)| **until_us >= look.horizon_us).map(|(slot, _)| slot);
+        let healthy: BTreeSet<u32> =
+            healthy.map(|past| &past.slot).chain(in_cell).map(|it| it.ordinal).collect();
         let rows = look.view.instances.values().filter(|row| row.service == service.name);
         let finished = rows.filter(|row| row.finished.as_ref().is_some_and(|finished| finished.well)).count();
         if service.replicas.healthy as usize > healthy.len() + finished {
