@@ -67,6 +67,11 @@ fn a_few_cells_and_their_parents_break_no_invariant() {
     }
 }
 
+#[test]
+fn a_cell_calls_nothing_healthy_by_an_outdated_report() {
+    assert_eq!(run_cell(100_060, &SimOptions::default()).violations, []);
+}
+
 fn run_step(world: &mut SimWorld, step: StepAction) {
     world.ctx.schedule_after(1, SimEvent::RunStep(step));
 }

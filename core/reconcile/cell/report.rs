@@ -104,10 +104,17 @@ fn report_instance(
             String::new(),
         );
     }
-    let reported = observed
-        .nodes
-        .get(&claim.node)
-        .and_then(|received| received.report.slots.get(own_slot)?.instance.as_ref());
+    let received = observed.nodes.get(&claim.node);
+    // A node can be unheard without being lost: under a new leader, or when another disk has just taken its name.
+    if received
+        .is_some_and(|it| observed.now.duration_since(it.received_at) > cell.cluster.settings.terms.lease)
+    {
+        return report_with_phase(
+            InstancePhase::Unknown(format!("{}, its node in the cell, has not reported lately", claim.node)),
+            String::new(),
+        );
+    }
+    let reported = received.and_then(|received| received.report.slots.get(own_slot)?.instance.as_ref());
     let Some(instance) = reported.filter(|instance| instance.id.token == claim.token) else {
         return report_with_phase(InstancePhase::Starting, String::new());
     };
