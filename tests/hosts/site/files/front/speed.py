@@ -62,10 +62,11 @@ def start_plain_caddy(host: int) -> None:
 
 
 def measure_sizes(host: int) -> Sizes:
+    """Leaves out the access log, which grows with the requests until it reaches its own limit."""
     script = r"""caddy=$(ss -Hltnp 'sport = 443' | grep -oP 'pid=\K\d+' | sed -n 1p)
     cat /proc/sys/net/netfilter/nf_conntrack_count
     awk '/^RssAnon/ {print $2}' /proc/$(($(ps -o ppid= $caddy)))/status
-    { du -sk /proc/$caddy/cwd/ 2>/dev/null || true; } | cut -f 1"""
+    { du -sk --exclude access /proc/$caddy/cwd/ 2>/dev/null || true; } | cut -f 1"""
     return Sizes(*map(int, type_on(host, script).split()))
 
 
