@@ -224,10 +224,15 @@ impl Exchange<'_> {
             return Ok((admission, instance, connection));
         }
         let mut expected_until = began;
+        // The time of a hold does not count against the instance that ends it.
+        let mut last_held = began;
         let mut permit = None;
         loop {
             let now = Instant::now();
-            let patience = admission.pool.find_patience(began);
+            if admission.holds {
+                last_held = now;
+            }
+            let patience = admission.pool.find_patience(last_held);
             if !admission.holds && patience.unwrap_or(expected_until) <= now
                 || self.visit.began + HOLD_LIMIT <= now
             {

@@ -145,6 +145,24 @@ async fn held_requests_pass_a_short_listen_queue_in_their_order() {
 }
 
 #[tokio::test]
+async fn a_request_that_was_held_for_long_still_waits_for_the_new_instance_to_listen() {
+    let hop = Hop::start();
+    let closed = TcpSocket::new_v4().unwrap();
+    closed.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+    hop.hold();
+    let mut visitor = hop.send("GET /", "\r\n").await;
+    tokio::time::pause();
+    sleep(HOLD_LIMIT / 2).await;
+    hop.route(|service| service.endpoints[0].port = closed.local_addr().unwrap().port());
+    sleep(Duration::from_secs(1)).await;
+    tokio::time::resume();
+    assert_eq!(hop.read_counts().front_failures, 0);
+    hop.route(|_| {});
+    hop.accept().await.0.write_all(EMPTY_ANSWER).await.unwrap();
+    assert_eq!(read_status(&mut visitor).await, "200");
+}
+
+#[tokio::test]
 async fn only_a_read_is_repeated_and_only_once() {
     let hop = Hop::start();
     for (method, arrivals) in [("POST", 1), ("GET", 2), ("DELETE", 1)] {
