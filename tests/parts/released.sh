@@ -38,15 +38,20 @@ if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
   exit 1
 fi
 mkdir -p "$folder"
-exec 8>"$folder.lock"
+# The releases have nearly the same dependencies, so they are built one at a time, and each takes those of the one before.
+kept=${folder%/*}/dependencies
+exec 8>"$kept.lock"
 flock 8
 [ -e "$folder/.done" ] && { echo "$folder/quorate"; exit 0; }
 rm -rf "$folder"
 trap 'rm -rf "$folder/source"' EXIT
+tests/parts/copy-dependencies.sh "$kept" "$folder/source/target"
 tests/parts/released-source.sh "$commit" "$folder/source"
 # With a test as well, since that makes the dependencies those of the tests here.
 build=(env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 cargo build --profile lanes --quiet --workspace --bin quorate --test tidy)
 (cd "$folder/source" && { "${build[@]}" --offline || "${build[@]}"; }) >&2
 mv "$folder/source/target/lanes/quorate" "$folder/quorate"
+rm -rf "$kept"
+tests/parts/copy-dependencies.sh "$folder/source/target" "$kept"
 touch "$folder/.done"
 echo "$folder/quorate"

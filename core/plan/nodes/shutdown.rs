@@ -22,7 +22,8 @@ use crate::placement::node_choice::{PlacementRequest, choose_node};
 use crate::placement::surplus_claims::stop_claim;
 use crate::primaries::shutdown::{explain_staying_address, explain_staying_member};
 use crate::relations::drain_order::explain_later_move;
-use crate::relations::stop_order::stop_dependants;
+use crate::relations::stop_order::{list_needing, stop_dependants};
+use crate::relations::wait_for;
 
 /// More concurrent copies would only slow one another down, and none might finish in time.
 const MAX_MOVES_IN_FLIGHT: usize = 8;
@@ -90,11 +91,32 @@ fn hand_over_instance(ctx: &mut PlanContext<'_>, record: &NodeRecord, slot: &Slo
 }
 
 fn stop_after_dependants(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &Claim, because: String) {
-    match stop_dependants(ctx, slot, claim) {
+    let cause = match stop_dependants(ctx, slot, claim) {
         // A dependant that is held would never stop, and the host does not wait for an operator.
-        None | Some(WaitCause::Operator(_)) => stop_claim(ctx, slot, claim, because),
+        Some(WaitCause::Operator(_)) => stop_dependants_on_host(ctx, slot, claim),
+        other => other,
+    };
+    match cause {
+        None => stop_claim(ctx, slot, claim, because),
         Some(cause) => ctx.report_waiting(Subject::Slot(slot.clone()), cause, None),
     }
+}
+
+/// No hold keeps an instance on a host that shuts down, so the dependants there still stop first.
+fn stop_dependants_on_host(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<WaitCause> {
+    let (state, name) = (ctx.state, &slot.service);
+    let mut cause = None;
+    for dependant in list_needing(state, name) {
+        for (first, its) in state.claims_of(&dependant.spec.name).filter(|(_, its)| its.node == claim.node) {
+            if !ctx.is_stopping(first, its) && !ctx.has_used_token(first) {
+                stop_after_dependants(ctx, first, its, format!("it needs {name}, which is about to stop"));
+            }
+            let relation = dependant.spec.relations().describe(name);
+            let order = RelationWait::StopsBefore { first: first.clone(), slot: slot.clone(), relation };
+            cause = Some(wait_for(&first.service, order));
+        }
+    }
+    cause
 }
 
 fn choose_step(

@@ -116,7 +116,10 @@ fn find_endangered_step<'a>(ctx: &PlanContext<'a>, slot: &SlotId, claim: &Claim)
     claims.find(|(step, its)| state.is_running_step(step, its)).map(|(step, _)| step)
 }
 
-fn list_needing<'a>(state: &'a State, name: &ServiceName) -> impl Iterator<Item = &'a ServiceRecord> {
+pub(crate) fn list_needing<'a>(
+    state: &'a State,
+    name: &ServiceName,
+) -> impl Iterator<Item = &'a ServiceRecord> {
     state.referrers_of(name).filter(move |other| other.spec.relations().needs.contains(name))
 }
 
