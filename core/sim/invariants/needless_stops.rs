@@ -108,7 +108,7 @@ impl NeedlessStopChecker {
         if watched.entitlement != entitlement {
             *watched = fresh;
         }
-        if !is_in_touch(state, host, now_us) {
+        if !is_in_touch(host, now_us) {
             watched.in_touch_since_us = None;
         } else if now_us - *watched.in_touch_since_us.get_or_insert(now_us) >= LEARNING_US {
             watched.protected_until.get_or_insert_default();
@@ -117,11 +117,12 @@ impl NeedlessStopChecker {
 }
 
 /// True if the node's last heartbeats were answered, and it can act on the answers.
-fn is_in_touch(state: &State, host: &SimHost, now_us: u64) -> bool {
+fn is_in_touch(host: &SimHost, now_us: u64) -> bool {
     let Some(node) = host.node.as_ref().filter(|_| !host.node_frozen && host.can_guard_act()) else {
         return false;
     };
-    let terms = state.cluster.settings.terms;
+    // The node may not have heard of new terms, by which its old lease would look fresh.
+    let terms = node.state.cluster.settings.terms;
     let soon = host.clock_at(now_us) + (terms.lease - terms.suspect_after());
     node.lease_holder
         .lease()
