@@ -205,6 +205,8 @@ fn worlds_that_once_broke_an_invariant_stay_clean() {
         (34_365_738_468, "a failover to a copy from before a step that a slow clock has dated"),
         (34_366_738_699, "a held dependant on a host that shuts down"),
         (34_366_738_711, "a patience that is set, and a lease that is shortened, while a node is cut off"),
+        (34_368_738_384, "a restore of the cluster to before a database's first password"),
+        (34_368_740_898, "a failed step that a release tries again after its backup"),
         (17_179_901_231, "an older copy while the displaced data are on a replaced disk"),
         (17_179_901_009, "a node that replays an old recovery"),
         (17_179_902_979, "the end of a run that is due when a move is called off"),

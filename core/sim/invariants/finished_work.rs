@@ -85,7 +85,9 @@ impl FinishedWorkChecker {
             let is_deployed_again = after.find_member_change(name).is_some()
                 && before.step_histories.values().any(|record| record.doubts.inherited.contains(name));
             slots.retain(|slot, _| {
-                let is_retried = newest_in(before) != newest_in(after)
+                // A step that waits for its turn in the release is tried again only then.
+                let is_retried = (newest_in(before) != newest_in(after)
+                    || before.find_member_change(name).is_some())
                     && before.finished_run(slot).is_some_and(|run| !run.is_finished_well());
                 let may_repeat = is_retried
                     || has_failed_over
