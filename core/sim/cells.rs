@@ -14,7 +14,7 @@ use quorate_state::{Claim, State, delegated_name};
 
 use crate::host::SimHost;
 use crate::host::messages::{SimEvent, SimMessage};
-use crate::host::process::{ServiceBehaviour, SimProcess};
+use crate::host::process::{ServiceBehaviour, SimProcess, find_parent_claim};
 use crate::random::SimRandom;
 use crate::script::StepAction;
 use crate::world::SimWorld;
@@ -45,15 +45,6 @@ pub(super) struct CellPair {
     /// The cell host that sent the last message. The parent's replies go to this host.
     speaker: usize,
     checked_at_us: u64,
-}
-
-/// The parent's slot that a process in the cell runs, and the token of the parent's claim.
-pub(crate) fn find_parent_claim(process: &SimProcess) -> Option<(SlotId, Token)> {
-    let variables = process.spec.workload.environment()?;
-    Some((
-        variables.get("QUORATE_PARENT_SLOT")?.parse().ok()?,
-        variables.get("QUORATE_PARENT_TOKEN")?.parse().ok()?,
-    ))
 }
 
 fn newest_state(hosts: &[SimHost]) -> Option<&State> {

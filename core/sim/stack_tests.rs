@@ -303,7 +303,11 @@ fn a_keeper_that_is_cut_off_outlasts_a_writer_that_stops_later() {
 fn a_keeper_whose_host_shuts_down_outlasts_a_held_writer() {
     let shutdown = SimFault::ShutDown { host: HOME, ms: 2_000 };
     let script = sharing(NO_LOSS, NORMAL).with_request(4_000, hold_writer()).with_fault(RUNNING_MS, shutdown);
-    assert_keeper_outlasts_writer(&script);
+    // The writer also needs its keeper, so the order of the shutdown holds even if the planner forgets who writes.
+    for bug in [None, Some(BugKind::ForgetWriters)] {
+        let stack = Stack::new(1, &script, bug).passes();
+        stack.assert(stack.starts.len() > 1);
+    }
 }
 
 #[test]

@@ -70,6 +70,15 @@ pub(crate) struct SimProcess {
     pub(crate) ignores_stop: bool,
 }
 
+/// The parent's slot that a process in the cell runs, and the token of the parent's claim.
+pub(crate) fn find_parent_claim(process: &SimProcess) -> Option<(SlotId, Token)> {
+    let variables = process.spec.workload.environment()?;
+    Some((
+        variables.get("QUORATE_PARENT_SLOT")?.parse().ok()?,
+        variables.get("QUORATE_PARENT_TOKEN")?.parse().ok()?,
+    ))
+}
+
 /// What the guard keeps about one slot for this boot.
 #[derive(Debug, Clone)]
 pub(crate) struct RegisteredRun {

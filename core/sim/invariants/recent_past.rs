@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::units::Millis;
 
-use crate::cells::find_parent_claim;
 use crate::ground_truth::TrueEvent;
 use crate::host::SimHost;
 use crate::host::messages::SimMessage;
 use crate::host::node_view::can_answer;
+use crate::host::process::find_parent_claim;
 use crate::network::SimNetwork;
 use crate::raft_log::SimRaftMessage;
 
