@@ -25,7 +25,9 @@ impl EntryApplier<'_> {
                 self.check_outside_release(specs)?;
                 self.check_deployed_relations(specs)
             }
-            Command::DeployRelease { specs, .. } => self.check_deployed_relations(specs),
+            Command::DeployRelease { specs, order } => {
+                self.check_relations_without(specs, &self.list_displaced(specs, &order.pruned))
+            }
             Command::DeleteService { service } | Command::PurgeService { service } => {
                 self.check_databases_may_go(service, matches!(command, Command::PurgeService { .. }))?;
                 self.check_not_required(service)
@@ -56,8 +58,30 @@ impl EntryApplier<'_> {
         }
     }
 
+    /// The pruned services that a release stops before its end, because one of `specs` takes their volume or port.
+    pub(super) fn list_displaced(
+        &self,
+        specs: &[Arc<ServiceSpec>],
+        pruned: &BTreeSet<ServiceName>,
+    ) -> BTreeSet<ServiceName> {
+        let is_displaced = |name: &&ServiceName| {
+            let old = self.state.services.get(*name).filter(|_| specs.iter().all(|new| new.name != **name));
+            old.is_some_and(|old| specs.iter().any(|new| new.describe_collision(&old.spec, &[]).is_some()))
+        };
+        pruned.iter().filter(is_displaced).cloned().collect()
+    }
+
     /// Judges a file as a whole, so the order of its services does not matter.
     pub(super) fn check_deployed_relations(&self, specs: &[Arc<ServiceSpec>]) -> Result<(), Rejection> {
+        self.check_relations_without(specs, &BTreeSet::new())
+    }
+
+    /// The services in `leaving` never run beside the new specs, so their own relations need not hold any longer.
+    pub(super) fn check_relations_without(
+        &self,
+        specs: &[Arc<ServiceSpec>],
+        leaving: &BTreeSet<ServiceName>,
+    ) -> Result<(), Rejection> {
         let state = &*self.state;
         let deployed: BTreeMap<&ServiceName, &ServiceSpec> =
             specs.iter().map(|spec| (&spec.name, &**spec)).collect();
@@ -89,6 +113,9 @@ impl EntryApplier<'_> {
             if affected.insert(name) {
                 next.extend(state.referrers.get(name).into_iter().flatten());
             }
+        }
+        if state.level >= FeatureLevel::V0_14 {
+            affected.retain(|name| !leaving.contains(*name));
         }
         let affected: Vec<&ServiceSpec> = affected.into_iter().filter_map(find).collect();
         for (keeper, volume) in affected.iter().flat_map(|spec| spec.borrowed_volumes()) {

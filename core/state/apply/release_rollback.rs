@@ -157,7 +157,14 @@ impl EntryApplier<'_> {
 
     fn restore_members(&mut self, rollback: &ProjectRollback, because: &str) -> CommandResult {
         let specs = rollback.list_specs();
-        self.check_deployed_relations(&specs)?;
+        // A release that is given up loses its new services in this entry. Any other rollback prunes them at its end.
+        let stopping = match rollback.kind {
+            RollbackKind::GiveUp(_) => rollback.removed.clone(),
+            RollbackKind::Restore(_) | RollbackKind::AlreadyBack(_) => {
+                self.list_displaced(&specs, &rollback.removed)
+            }
+        };
+        self.check_relations_without(&specs, &stopping)?;
         let leaving = rollback.removed.iter().chain(rollback.still_required.keys());
         let leaving = leaving.cloned().collect();
         self.return_paths(&specs, &leaving);
