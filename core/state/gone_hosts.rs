@@ -119,6 +119,21 @@ impl State {
         tied
     }
 
+    /// The wanted node, or else the one with the fewest instances, if it may run all that leave with this service.
+    pub fn choose_heir(&self, name: &ServiceName, gone: &NodeId, wanted: Option<&NodeId>) -> Option<NodeId> {
+        let tied = self.list_tied_services(name, gone);
+        let wanted_services = tied.iter().filter(|service| self.is_slot_wanted(&self.first_replica(service)));
+        let unpinned = Vec::from_iter(wanted_services.map(|service| replace_pin(&service.spec, gone, None)));
+        let is_fit = |(node, record): &(&NodeId, &NodeRecord)| {
+            let mut rules = unpinned.iter().flat_map(|spec| &spec.placement.constraints);
+            wanted.is_none_or(|wanted| wanted == *node)
+                && !(record.is_lost() || record.cordoned || record.witness)
+                && rules.all(|rule| rule.is_met(node.as_str(), &record.facts.labels))
+        };
+        let fit = self.nodes.iter().filter(is_fit).map(|(node, _)| node);
+        fit.min_by_key(|node| self.claims_on_node(node).count()).cloned()
+    }
+
     /// A slot of this service, or of one that runs with it, whose newest data are on a node that is gone for good or fenced.
     pub fn find_stranded_data(&self, name: &ServiceName) -> Option<&SlotId> {
         self.find_data_of_group(name, |home| self.is_proven_off(home))

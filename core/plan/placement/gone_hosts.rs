@@ -125,6 +125,9 @@ fn explain_gone_pin(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceR
         Some(stranded) => {
             WaitReason::PinnedWithGoneData(node, state.advise_on_stranded_data(stranded).into())
         }
+        None if state.choose_heir(&slot.service, &node, None).is_none() => {
+            WaitReason::PinnedWithoutHeir(node)
+        }
         None => WaitReason::PinnedToGoneNode(node, slot.clone()),
     };
     ctx.refusals.remove(slot);

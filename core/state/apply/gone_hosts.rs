@@ -13,7 +13,7 @@ use crate::command::GoneHostStep;
 use crate::event::Severity;
 use crate::gone_hosts::{is_pinned_to, replace_pin};
 use crate::primaries::SyncRule;
-use crate::{LoneRestore, NodeRecord, Reply, ServiceRecord};
+use crate::{LoneRestore, Reply};
 
 impl EntryApplier<'_> {
     pub(super) fn leave_gone_host(&mut self, slot: &SlotId, step: &GoneHostStep) -> CommandResult {
@@ -34,8 +34,7 @@ impl EntryApplier<'_> {
             return Err(self.state.refuse_stranded_data(stranded, &gone));
         }
         to.map(|node| self.require_node(node)).transpose()?;
-        let tied = self.state.list_tied_services(name, &gone);
-        let Some(heir) = self.choose_heir(&tied, &gone, to) else {
+        let Some(heir) = self.state.choose_heir(name, &gone, to) else {
             let because = to
                 .map_or_else(|| format!("no node can take {name}"), |to| format!("{to} cannot take {name}"));
             return Err(refused(
@@ -43,6 +42,7 @@ impl EntryApplier<'_> {
                 "see `quorate nodes`; the node has to be alive, uncordoned and within the constraints",
             ));
         };
+        let tied = self.state.list_tied_services(name, &gone);
         let pinned = tied.iter().filter(|service| is_pinned_to(&service.spec, &gone));
         let names = BTreeSet::from_iter(pinned.map(|service| service.spec.name.clone()));
         self.move_pins_of(&names, &gone, &heir);
@@ -57,21 +57,6 @@ impl EntryApplier<'_> {
         let text = format!("{} is pinned to {heir} from now on, instead of {gone}", name.stack_name());
         self.emit_note("service", name, Severity::Notice, text);
         Ok(Reply::Accepted)
-    }
-
-    /// The wanted node, or else the one with the fewest instances, if it may run all of these services.
-    fn choose_heir(&self, tied: &[&ServiceRecord], gone: &NodeId, wanted: Option<&NodeId>) -> Option<NodeId> {
-        let wanted_services =
-            tied.iter().filter(|service| self.state.is_slot_wanted(&self.state.first_replica(service)));
-        let unpinned = Vec::from_iter(wanted_services.map(|service| replace_pin(&service.spec, gone, None)));
-        let is_fit = |(node, record): &(&NodeId, &NodeRecord)| {
-            let mut rules = unpinned.iter().flat_map(|spec| &spec.placement.constraints);
-            wanted.is_none_or(|wanted| wanted == *node)
-                && !(record.is_lost() || record.cordoned || record.witness)
-                && rules.all(|rule| rule.is_met(node.as_str(), &record.facts.labels))
-        };
-        let fit = self.state.nodes.iter().filter(is_fit).map(|(node, _)| node);
-        fit.min_by_key(|node| self.state.claims_on_node(node).count()).cloned()
     }
 
     /// Includes the services that only earlier releases of the same projects have.

@@ -45,6 +45,9 @@ worded! {
         PlacedNext => "it will be placed as soon as another change to it has been recorded";
         PinnedToGoneNode(node: NodeId, slot: SlotId) where migrate = Act::Migrate(slot.clone(), None) =>
             "it may only run on {node}, which is gone; to start it on another node: {migrate}";
+        PinnedWithoutHeir(node: NodeId) =>
+            "it may only run on {node}, which is gone, and no other node can take it; first add a node, or see `quorate \
+             nodes` for one that is lost or cordoned";
         PinnedWithGoneData(node: NodeId, way_out: Box<Advice>) where way = way_out =>
             "it may only run on {node}, which is gone with its data; {way}";
         NeedsUpgradeToLeave { why: String } => "it cannot leave the hosts that are gone yet: {why}";

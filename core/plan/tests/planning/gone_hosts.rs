@@ -137,3 +137,11 @@ fn the_advised_command_starts_a_service_without_data_and_one_that_carries_data()
     assert_eq!(world.at("web/0"), "n3");
     assert_eq!([world.at("host/0"), world.at("db/0")], [read_pin(&world, "host").as_str(); 2]);
 }
+
+#[test]
+fn a_move_is_not_advised_while_no_other_node_can_take_the_service() {
+    let mut world = world_with("name: web\nplacement: {constraints: [node == n2, node != n1, node != n3]}\n");
+    lose_for_good(&mut world, true);
+    assert!(!world.waits("web/0").is_empty());
+    assert_eq!(list_advice(&world, "web/0"), []);
+}
