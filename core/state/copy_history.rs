@@ -23,7 +23,7 @@ use crate::{DisplacedData, State};
 pub struct CopyHistory {
     /// The last number of each count that has ended, and the copies that were found to be ahead. Sorted.
     pub ends: Vec<CopyNumber>,
-    /// The generations of displaced data that went back to before one of their copies.
+    /// The generations of displaced data that went back to before one of their copies, also after a return to them.
     pub reverted: Vec<Token>,
     /// The entry that last recorded a revert of the newest data.
     pub reverted_at: Revision,
@@ -134,6 +134,15 @@ impl State {
 
     pub fn is_left_data_reverted(&self, slot: &SlotId, generation: Token) -> bool {
         self.copy_histories.get(slot).is_some_and(|history| history.reverted.contains(&generation))
+    }
+
+    /// The reverted generations to which an operator may have returned, without having given up anything yet. Only their
+    /// standby copies have the writes that the revert took.
+    pub(crate) fn list_unsettled_reverts(&self, slot: &SlotId) -> Vec<Token> {
+        let displaced = self.data.get(slot).into_iter().flat_map(|data| &data.displaced);
+        let latest = displaced.filter(|left| left.chosen_by.is_some()).map(|left| left.home.generation).max();
+        let reverted = self.copy_histories.get(slot).into_iter().flat_map(|history| &history.reverted);
+        reverted.copied().filter(|generation| Some(*generation) < latest).collect()
     }
 
     /// The number of the next copy of the newest data, whose disk has `found`. An attempt that was never recorded has

@@ -318,6 +318,7 @@ impl State {
         let is_gone = |home: &DataHome| self.nodes.get(&home.node).is_some_and(|it| it.disk != home.disk);
         is_chosen
             || data.displaced.iter().any(|it| may_be_last_copy(&it.home) || is_gone(&it.home))
+            || self.list_unsettled_reverts(slot).iter().any(|it| mark.generation == it.preceding())
             || is_unrecorded
             || self.copy_count(slot).is_reverted
             || data.pending.is_some()

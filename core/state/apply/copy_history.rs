@@ -153,7 +153,8 @@ impl EntryApplier<'_> {
 
     fn mark_left_data_reverted(&mut self, slot: &SlotId, generation: Token) {
         let displaced = self.state.data.get(slot).into_iter().flat_map(|data| &data.displaced);
-        let left: Vec<Token> = displaced.map(|left| left.home.generation).collect();
+        let mut left = self.state.list_unsettled_reverts(slot);
+        left.extend(displaced.map(|left| left.home.generation));
         self.update_history(slot, |history| {
             history.reverted.retain(|earlier| left.contains(earlier));
             history.reverted.push(generation);

@@ -201,6 +201,21 @@ fn data_that_were_left_behind_are_known_as_reverted_once_their_node_finds_a_lowe
 }
 
 #[test]
+fn a_return_to_reverted_data_protects_their_standby_copies_until_the_operator_keeps_them() {
+    let (mut world, _, generation) = begin();
+    let db = slot("db/0");
+    count_copies(&mut world, 0, 3);
+    change(&mut world, DataChange::StartEmpty);
+    let finding = world.state.judge_left_number(&db, &node("n2"), CopyNumber { generation, number: 2 });
+    change(&mut world, finding.unwrap());
+    change(&mut world, DataChange::UseCopy { node: node("n2"), generation });
+    let aside = DataMark { generation: generation.preceding(), base: None };
+    assert!(world.state.must_keep_data(&node("n1"), &db, aside));
+    change(&mut world, DataChange::KeepCurrent);
+    assert!(!world.state.must_keep_data(&node("n1"), &db, aside));
+}
+
+#[test]
 fn keeping_the_current_data_accepts_no_revert_that_the_same_entry_records() {
     let (mut world, _, generation) = begin();
     count_copies(&mut world, 0, 3);
