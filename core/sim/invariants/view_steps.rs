@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use quorate_formats::spec::RunDigest;
-use quorate_model::ids::SlotId;
+use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::ExitKind;
 use quorate_model::spec::ServiceRole;
@@ -36,6 +36,12 @@ pub(super) struct StepTruth {
 
 fn find_stack<'a>(host: &'a SimHost, slot: &SlotId) -> Option<&'a SimProcess> {
     host.processes.iter().find(|process| process.slot == *slot)
+}
+
+/// The trouble of a clone stays out of the cluster's verdict, so the rows of its data have to name the step instead.
+fn is_shown_in_clone(look: &Look<'_>, step: &ServiceName) -> bool {
+    let mut mismatches = look.view.data.values().flat_map(|data| &data.step_mismatches);
+    look.state.find_clone_of(step).is_some() && mismatches.any(|mismatch| mismatch.lacking.contains(step))
 }
 
 impl StepTruth {
@@ -114,7 +120,12 @@ impl StepTruth {
                     state.finished_run(&name.first_slot()).is_some_and(|run| run.is_finished_well());
                 let is_released =
                     state.project_of(name).is_some() && state.find_member_change(name).is_none();
-                if is_migration && is_finished && is_released && self.lacks_step(stack, step, look) {
+                if is_migration
+                    && is_finished
+                    && is_released
+                    && self.lacks_step(stack, step, look)
+                    && !is_shown_in_clone(look, name)
+                {
                     return Err(format!(
                         "the verdict is {}, but {slot} has started with {}, which are from before {name}",
                         look.view.verdict.word, stack.found_writes
