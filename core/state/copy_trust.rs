@@ -28,7 +28,8 @@ use crate::{DataHome, State};
 pub struct CopyTrust {
     /// Of the newest generation.
     pub count: CopyCount,
-    /// A node keeps its row when it ceases to be a standby, because it may be down and still have the copy.
+    /// A node keeps its row when it ceases to be a standby, because it may be down and still have the copy. If it had no
+    /// row, it gets one without any reason for doubt, so that later doubts reach its copy too.
     pub doubts: BTreeMap<NodeId, CopyDoubt>,
 }
 
@@ -71,7 +72,12 @@ impl State {
     }
 
     pub fn find_copy_doubt(&self, slot: &SlotId, node: &NodeId) -> Option<CopyDoubt> {
-        self.copy_trust.get(slot)?.doubts.get(node).copied()
+        self.copy_trust
+            .get(slot)?
+            .doubts
+            .get(node)
+            .copied()
+            .filter(|doubt| doubt.is_suspect || doubt.is_ahead)
     }
 
     pub fn is_copy_suspect(&self, slot: &SlotId, node: &NodeId) -> bool {

@@ -1,6 +1,7 @@
 //! Counts standby copies, and records that data went back to a snapshot or that copies are suspect.
 
 use quorate_model::ids::{NodeId, Revision, SlotId, Token};
+use quorate_model::level::FeatureLevel;
 
 use super::{CommandResult, EntryApplier, refused};
 use crate::event::Severity;
@@ -117,6 +118,14 @@ impl EntryApplier<'_> {
             !self.state.standby_nodes(slot).is_empty() && self.state.find_data_node(slot) == Some(node)
         };
         let slots: Vec<SlotId> = self.state.standbys.keys().filter(is_copied_from_node).cloned().collect();
+        if self.state.level >= FeatureLevel::V0_14 {
+            let is_without_standby = |slot: &&SlotId| {
+                self.state.standby_nodes(slot).is_empty() && self.state.find_data_node(slot) == Some(node)
+            };
+            for slot in Vec::from_iter(self.state.copy_trust.keys().filter(is_without_standby).cloned()) {
+                self.doubt_copies(&slot, |doubt| doubt.is_suspect = true);
+            }
+        }
         for slot in &slots {
             self.doubt_copies(slot, |doubt| doubt.is_suspect = true);
             self.call_off_takeover(slot);
@@ -156,11 +165,26 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
+    /// A node that is cut off does not hear that it is no standby any more, and may be chosen again with its old copy.
+    pub(super) fn remember_former_standbys(&mut self, slot: &SlotId, assigned: &[NodeId]) {
+        if self.state.level < FeatureLevel::V0_14 {
+            return;
+        }
+        let before = self.state.standby_nodes(slot).to_vec();
+        self.update_trust(slot, |trust| {
+            for node in before.into_iter().filter(|node| !assigned.contains(node)) {
+                trust.doubts.entry(node).or_default();
+            }
+        });
+    }
+
     fn doubt_copies(&mut self, slot: &SlotId, add: impl Fn(&mut CopyDoubt)) {
         let nodes = self.state.standby_nodes(slot).to_vec();
         let revision = self.state.revision;
+        let reaches_former_standbys = self.state.level >= FeatureLevel::V0_14;
         self.update_trust(slot, |trust| {
-            for node in nodes {
+            let former = Vec::from_iter(trust.doubts.keys().filter(|_| reaches_former_standbys).cloned());
+            for node in nodes.into_iter().chain(former) {
                 let doubt = trust.doubts.entry(node).or_default();
                 doubt.since = revision;
                 add(doubt);

@@ -12,6 +12,7 @@ impl EntryApplier<'_> {
         if self.state.may_need_standby_copies(slot) {
             return Err(refused(format!("{slot} may need its standby copies now"), "look again"));
         }
+        self.remember_former_standbys(slot, nodes);
         self.update_standbys(slot, |standbys| standbys.nodes = nodes.to_vec());
         // A standby that has left the cluster may join again, and bring its copy.
         let may_return = self.state.numbers_copies() && self.state.standby_policy(slot).is_some();
