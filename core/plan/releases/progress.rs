@@ -6,7 +6,7 @@ use quorate_state::command::{Command, ReleaseStep};
 use quorate_state::plan_report::{NodeUnfitness, Refusal, WaitCause};
 use quorate_state::{
     Act, CandidateRelease, ChangedMember, DataRollback, DataRollbackStage, ReleaseFate, ReleaseTurn,
-    RolloutRecord, RolloutStage, ServiceRecord, slot_range,
+    RolloutRecord, RolloutStage, ServiceRecord, State, slot_range,
 };
 
 use crate::context::PlanContext;
@@ -24,6 +24,9 @@ pub(crate) fn drive_releases(ctx: &mut PlanContext<'_>) {
         return;
     }
     for (project, candidate) in ctx.state.candidates.iter() {
+        if is_being_deleted(ctx.state, project, candidate) {
+            continue;
+        }
         stop_halted_writers(ctx, project);
         if let Some(step) = choose_step(ctx, project, candidate) {
             ctx.push_command(Command::AdvanceRelease {
@@ -39,6 +42,13 @@ pub(crate) fn drive_releases(ctx: &mut PlanContext<'_>) {
             ctx.push_command(Command::AdvanceRelease { project: project.clone(), number, step });
         }
     }
+}
+
+/// The release of such a project has neither failed nor succeeded. It is forgotten with the project's last service.
+fn is_being_deleted(state: &State, project: &GroupName, candidate: &CandidateRelease) -> bool {
+    // The first test is the cheap one, and is false for almost every release.
+    candidate.changes.keys().all(|name| state.services.get(name).is_none_or(|service| service.deleting))
+        && state.services.values().all(|it| it.deleting || it.spec.group.as_ref() != Some(project))
 }
 
 /// The project is stopped for a rollback with data only once its node could start the earlier release.

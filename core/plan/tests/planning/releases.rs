@@ -126,6 +126,19 @@ fn a_release_runs_its_step_then_starts_the_web_server_once_and_replaces_the_work
 }
 
 #[test]
+fn the_release_of_a_project_that_is_being_deleted_is_neither_held_nor_done() {
+    let mut world = with_release(FIRST);
+    carry_out(&mut world, release(SECOND));
+    world.log.clear();
+    for name in ["worker", "web", "migrate", "db"] {
+        world.ask(Command::DeleteService { service: name.parse().unwrap() });
+    }
+    world.settle();
+    assert!(!world.log.iter().any(|it| matches!(it, Command::AdvanceRelease { .. })), "{:?}", world.log);
+    assert!(world.state.services.is_empty() && world.state.candidates.is_empty());
+}
+
+#[test]
 fn after_a_failed_step_the_last_release_serves_and_fails_over() {
     for first in [FIRST, "db:1 web:1 worker:1"] {
         let mut world = with_release(first);
