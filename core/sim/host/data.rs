@@ -229,6 +229,8 @@ fn prepare_folder(
     }
     let folders = &mut host.disk.folders;
     let source = match *source {
+        // As on a real node, what was fetched replaces the folder of an interrupted attempt.
+        _ if backup.is_some() => DataSource::Empty,
         DataSource::Generation(wanted) if ctx.has_bug(BugKind::PrepareAnyFolder) => {
             DataSource::Local { newest: Some(wanted) }
         }

@@ -112,6 +112,11 @@ impl InvariantCheckers {
                     ),
                 ]
             }
+            // The entries that the survivors replay may be about an earlier rollback than the one that is judged.
+            TrueEvent::Forked { .. } => {
+                self.databases.rollbacks.forget_all();
+                Vec::new()
+            }
             TrueEvent::MemberInitialized { .. } => {
                 self.databases.choice.forget_all();
                 self.databases.rollbacks.forget_all();
