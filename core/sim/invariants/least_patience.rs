@@ -15,13 +15,13 @@ const FOR_EVER: Millis = Millis(86_400_000);
 
 /// Of services that are treated as one, the greatest row counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum TableRow {
+enum PatienceRule {
     IsReplaced,
     StopsAfter(Millis),
     CannotStartElsewhere,
 }
 
-const STOPS_AT_ONCE: TableRow = TableRow::StopsAfter(Millis(0));
+const STOPS_AT_ONCE: PatienceRule = PatienceRule::StopsAfter(Millis(0));
 
 /// Returns `None` if the instance may stop as soon as the lease has expired.
 pub(super) fn find_least_patience(state: &State, node: &NodeId, slot: &SlotId) -> Option<Millis> {
@@ -32,9 +32,9 @@ pub(super) fn find_least_patience(state: &State, node: &NodeId, slot: &SlotId) -
             return None;
         }
         None => match find_joint_row(state, node, service, slot) {
-            TableRow::IsReplaced | TableRow::CannotStartElsewhere => FOR_EVER,
+            PatienceRule::IsReplaced | PatienceRule::CannotStartElsewhere => FOR_EVER,
             STOPS_AT_ONCE => return None,
-            TableRow::StopsAfter(span) => span,
+            PatienceRule::StopsAfter(span) => span,
         },
     };
     // A dependant does not outlast what it needs.
@@ -44,7 +44,7 @@ pub(super) fn find_least_patience(state: &State, node: &NodeId, slot: &SlotId) -
     }
 }
 
-fn find_joint_row(state: &State, node: &NodeId, service: &ServiceRecord, slot: &SlotId) -> TableRow {
+fn find_joint_row(state: &State, node: &NodeId, service: &ServiceRecord, slot: &SlotId) -> PatienceRule {
     let root = find_root(state, service);
     let is_tied = |other: &&ServiceRecord| find_root(state, other).spec.name == root.spec.name;
     let tied = Vec::from_iter(state.services.values().filter(is_tied));
@@ -63,7 +63,7 @@ fn find_joint_row(state: &State, node: &NodeId, service: &ServiceRecord, slot: &
             || state.finished_run(&its_slot).is_some();
         if is_left_behind { row.min(STOPS_AT_ONCE) } else { row }
     });
-    rows.fold(look_up_row(state, node, service, slot, blip), TableRow::max)
+    rows.fold(look_up_row(state, node, service, slot, blip), PatienceRule::max)
 }
 
 fn look_up_row(
@@ -72,21 +72,21 @@ fn look_up_row(
     service: &ServiceRecord,
     slot: &SlotId,
     blip: Millis,
-) -> TableRow {
+) -> PatienceRule {
     let spec = &service.spec;
     if let Some(span) = spec.patience {
-        return TableRow::StopsAfter(span);
+        return PatienceRule::StopsAfter(span);
     }
     if let Some(policy) = &spec.primary {
         let primary = state.primaries.get(&spec.name).and_then(|record| record.serving());
         let is_replica = primary.is_some_and(|it| it.slot != *slot) && spec.replicas > 1;
         let leases = if is_replica { 6 } else { 0 };
         let span = Millis(leases * state.cluster.settings.terms.lease.0);
-        return TableRow::StopsAfter(span.min(policy.rebuild_after));
+        return PatienceRule::StopsAfter(span.min(policy.rebuild_after));
     }
     let uses_standby = spec.standby_loss_limit().is_some();
     if !service.exclusive && !uses_standby {
-        return TableRow::IsReplaced;
+        return PatienceRule::IsReplaced;
     }
     let mut constraints = spec.placement.constraints.iter();
     let is_pinned =
@@ -95,13 +95,13 @@ fn look_up_row(
         && !is_stack_without_files(state, slot)
         && state.data_home(slot).is_some_and(|home| home.node == *node);
     if is_pinned || state.nodes.len() == 1 {
-        TableRow::CannotStartElsewhere
+        PatienceRule::CannotStartElsewhere
     } else if !has_data {
         STOPS_AT_ONCE
     } else if uses_standby || state.max_loss_of(&spec.name) == MaxLoss::All {
-        TableRow::StopsAfter(blip)
+        PatienceRule::StopsAfter(blip)
     } else {
-        TableRow::CannotStartElsewhere
+        PatienceRule::CannotStartElsewhere
     }
 }
 

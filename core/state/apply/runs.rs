@@ -54,7 +54,7 @@ impl EntryApplier<'_> {
         }
         let lines = output.iter().take(limits::OUTPUT_LINES);
         let has_succeeded = *verdict == RunVerdict::Finished && end.is_success();
-        let is_step = has_succeeded
+        let is_project_work = has_succeeded
             && self.state.level >= FeatureLevel::V0_14
             && self.state.project_of(&slot.service).is_some();
         let record = SlotRuns {
@@ -63,7 +63,7 @@ impl EntryApplier<'_> {
             token: *token,
             run: *run,
             end: end.clone(),
-            at: if is_step { (*at).max(self.at - LONGEST_REPORT_OF_STEP) } else { *at },
+            at: if is_project_work { (*at).max(self.at - LONGEST_REPORT_OF_STEP) } else { *at },
             output: lines.map(|line| truncate_text(line, limits::TEXT_BYTES)).collect(),
             verdict: *verdict,
             failures: *failures,
