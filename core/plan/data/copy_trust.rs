@@ -40,7 +40,7 @@ pub(crate) fn explain_revert(ctx: &PlanContext<'_>, slot: &SlotId) -> Option<Wai
     let best = state
         .standby_nodes(slot)
         .iter()
-        .filter(|node| ctx.node_record(node).is_some() && !state.is_copy_suspect(slot, node))
+        .filter(|node| !state.is_gone_for_good(node) && !state.is_copy_suspect(slot, node))
         .filter(|node| !is_up(node) || find_copy(node).is_some())
         .max_by_key(|node| (is_up(node), find_copy(node).map(|copy| (copy.generation, copy.taken_at))));
     let detail = match best {

@@ -296,8 +296,8 @@ pub(crate) fn explain_tie_to(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId
 }
 
 fn explain_unreachable_data(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId) -> WaitCause {
-    // The return of that node would start nothing.
-    if let Some(cause) = explain_revert(ctx, slot) {
+    // The return of that node would start nothing. If it is gone for good, nobody can choose its reverted data either.
+    if let Some(cause) = explain_revert(ctx, slot).filter(|_| !ctx.state.is_gone_for_good(node)) {
         return cause;
     }
     let home = match (ctx.node_record(node), ctx.observed.disks.get(node).filter(|it| it.is_unwritable())) {
