@@ -178,6 +178,19 @@ impl EntryApplier<'_> {
         }
     }
 
+    /// A recovery limits a purge to the data that the snapshot knew. Newer data of a clone then expire on their node, and no
+    /// later service is to return to them.
+    pub(super) fn forget_unpurged_clone_data(&mut self, name: &ServiceName) {
+        let state = &*self.state;
+        if state.services.get(name).is_some_and(|service| service.spec.is_of_clone()) {
+            let former = state.former_data.range(slot_range(name));
+            let unpurged = former.filter(|(slot, home)| !state.is_purged(slot, home.generation));
+            for slot in Vec::from_iter(unpurged.map(|(slot, _)| slot.clone())) {
+                self.state.former_data.remove(&slot);
+            }
+        }
+    }
+
     fn forget_clone(&mut self, name: &GroupName, clone: &ProjectClone) -> CommandResult {
         if clone.stage == CloneStage::Open || !self.state.list_clone_services(name).is_empty() {
             return Err(refused(format!("{name} still has services"), "look again"));

@@ -438,6 +438,7 @@ impl EntryApplier<'_> {
         self.forget_job(name);
         self.forget_relations(name);
         self.forget_data(name);
+        self.forget_unpurged_clone_data(name);
         self.state.record_former_service(name, self.at);
         if let Some(group) = self.state.services.remove(name).and_then(|old| old.spec.group.clone()) {
             self.forget_empty_project(&group);
