@@ -52,7 +52,7 @@ pub(crate) fn try_with_bugs(seed: u64, keep_transcript: bool, planted_bugs: Plan
         (behaviour.ready_ms, behaviour.stop_ms) =
             (random.draw_between(20, 900), random.draw_between(10, 500));
     }
-    let mut trial = PreviewTrial { world, random, asked_until_us: 0 };
+    let mut trial = PreviewTrial { world, random, asked_until_us: 0, joined_us: None };
     if let Err(detail) = trial.try_all_acts() {
         trial.world.record_violation(Invariant::PreviewsComeTrue, detail);
     }
@@ -64,6 +64,8 @@ struct PreviewTrial {
     random: SimRandom,
     /// The last time a request was still unanswered. A request that goes to a dead node is delayed until its retry.
     asked_until_us: u64,
+    /// When a host that had left was admitted again. What follows is the work of that join, and not of the command.
+    joined_us: Option<u64>,
 }
 
 impl PreviewTrial {
@@ -177,11 +179,9 @@ impl PreviewTrial {
                 shown.slots, shown.rejected
             ));
         }
-        let took = Millis(
-            (self.world.ctx.now_us - began_us.max(self.asked_until_us))
-                .saturating_sub((CALM_LOOKS + 1) * LOOK_INTERVAL_US)
-                / 1_000,
-        );
+        let calm_us = self.world.ctx.now_us - (CALM_LOOKS + 1) * LOOK_INTERVAL_US;
+        let ended_us = self.joined_us.map_or(calm_us, |joined_us| joined_us.min(calm_us));
+        let took = Millis(ended_us.saturating_sub(began_us.max(self.asked_until_us)) / 1_000);
         if checked.worst_case.is_some_and(|most| took > most) {
             return Err(format!("foretold {:?} at worst, took {took}, by {command:?}", checked.worst_case));
         }
@@ -232,8 +232,14 @@ impl PreviewTrial {
 
     fn wait_for_rest(&mut self) -> Result<(), String> {
         let mut idle_polls = 0;
+        let count_joins = |world: &SimWorld| world.ctx.coverage.get(&CoverageEvent::Joins).copied();
+        let earlier_joins = count_joins(&self.world);
+        self.joined_us = None;
         for _ in 0..MAX_LOOKS {
             self.run_for(LOOK_INTERVAL_US);
+            if count_joins(&self.world) != earlier_joins {
+                self.joined_us.get_or_insert(self.world.ctx.now_us);
+            }
             let is_answered = self.world.operator.all_requests().iter().all(|it| it.answer.is_some());
             if !is_answered {
                 self.asked_until_us = self.world.ctx.now_us;
