@@ -101,11 +101,21 @@ fn tend_clone(
 /// Says why the clone no longer has the data with which it began. Only a proof minds other files, because people may try
 /// anything on a clone of their own.
 fn explain_lost_data(state: &State, name: &GroupName, is_proof: bool) -> Option<&'static str> {
-    if state.has_clone_lost_database(name) {
+    if state.has_clone_lost_database(name) || has_emptied_server(state, name) {
         return Some("its server has lost its database");
     }
     let files = state.data.get(&state.find_project_slot(name)?)?;
     (is_proof && !files.displaced.is_empty()).then_some("its files are no longer those of the backup")
+}
+
+/// Such a server waits for an operator to promote it, so it would never report that the database is missing.
+fn has_emptied_server(state: &State, name: &GroupName) -> bool {
+    let has_data = state.project_clones.get(name).is_some_and(|clone| clone.order.data != CloneData::Nothing);
+    let server = state.project_databases.get(name).map(|record| &record.wanted.server);
+    has_data
+        && server.is_some_and(|server| {
+            state.find_clone_of(server).is_some() && state.runs_on_empty_start(&server.first_slot())
+        })
 }
 
 fn is_draining(state: &State, node: &NodeId) -> bool {
