@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use quorate_model::ids::{OperationId, ServiceName, SlotId};
 use quorate_model::spec::UpdatePolicy;
 use quorate_model::units::{Millis, WallMs};
-use quorate_state::command::{Command, OperationStep, WatchedInstance};
+use quorate_state::command::{Command, OperationStep, RolloutAction, WatchedInstance};
 use quorate_state::plan_report::{StopPurpose, Subject, Throttle, WaitCause, WaitReason};
 use quorate_state::{
     Claim, Operation, OperationKind, ReleaseTurn, RolloutProgress, RolloutRecord, RolloutStage,
@@ -160,9 +160,12 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, ahead:
     }
     match (progress.stage, ahead) {
         _ if progress.is_paused => {
-            let reason = match progress.previous {
-                Some(_) => WaitReason::Paused(name.clone()),
-                None => WaitReason::PausedWithoutWayBack(name.clone()),
+            let undo = Command::SteerRollout { service: name.clone(), action: RolloutAction::Undo };
+            // The earlier version may be unable to return, for example because its data have passed to another service.
+            let reason = if progress.previous.is_some() && ctx.state.rehearse(&undo, WallMs(0)).is_ok() {
+                WaitReason::Paused(name.clone())
+            } else {
+                WaitReason::PausedWithoutWayBack(name.clone())
             };
             ctx.report_waiting(subject, WaitCause::Operator(reason), None);
         }
