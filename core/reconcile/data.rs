@@ -44,6 +44,19 @@ pub(super) fn data_to_prepare(
     due.map(Effect::PrepareData).collect()
 }
 
+/// The stop that makes a clone's slot known to a guard that has not heard of it, before its folder is prepared. Otherwise the
+/// copy of production's data would stay for ever if the node were lost before the start, and a recovery forgot the clone.
+/// Its token is below that of the start.
+pub fn announce_clone_folder(order: &PrepareData) -> StopInstance {
+    StopInstance {
+        slot: order.slot.clone(),
+        token: order.generation.preceding(),
+        signal: ORPHAN_STOP.signal,
+        grace: Millis(0),
+        because: "its folder is being prepared".to_owned(),
+    }
+}
+
 /// The stop that makes the slot of a purged folder known to the guard, so that the folder is erased like any other. A node
 /// that is lost between a preparation and the start has sent its guard neither a start nor a stop.
 pub fn announce_purged_folder(

@@ -16,7 +16,7 @@ mod standby;
 mod tests;
 pub mod unused_images;
 
-pub use data::announce_purged_folder;
+pub use data::{announce_clone_folder, announce_purged_folder};
 use quorate_model::effect::Effect;
 use quorate_model::lease::Lease;
 use quorate_model::observation::NodeReport;

@@ -14,7 +14,7 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{NodeData, NodeReport, TransferOutcome};
 use quorate_model::standby::NumberReport;
 use quorate_model::units::{BootMs, Millis};
-use quorate_reconcile::announce_purged_folder;
+use quorate_reconcile::{announce_clone_folder, announce_purged_folder};
 
 use crate::CoverageEvent;
 use crate::ground_truth::TrueEvent;
@@ -80,6 +80,9 @@ impl SimNode {
             guard::receive_call(host, ctx, GuardCall::Stop(stop));
         }
         if self.state.find_clone_of(&slot.service).is_some() {
+            if !host.disk.highest_tokens.contains_key(slot) || host.disk.forgotten_slots.contains(slot) {
+                guard::receive_call(host, ctx, GuardCall::Stop(announce_clone_folder(order)));
+            }
             self.clear_place_for_clone(host, ctx, slot);
         } else if self.state.stacks.contains_key(&slot.service)
             && matches!(order.source, DataSource::Local { .. })

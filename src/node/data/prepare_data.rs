@@ -26,6 +26,7 @@ use quorate_model::effect::{PrepareData, StopInstance};
 use quorate_model::emptied::is_emptied_copy;
 use quorate_model::ids::{OperationId, SlotId, Token};
 use quorate_model::units::Millis;
+use quorate_reconcile::announce_clone_folder;
 use quorate_state::{DataHome, OperationKind, State};
 
 use super::copy_bases::check_room_to_part;
@@ -50,6 +51,7 @@ pub(crate) async fn prepare_data(
 ) -> Result<(), ExecutorError> {
     let mut changes = context.replica.table_changes.clone();
     announce_slot(context, &order).await?;
+    announce_slot_of_clone(context, &order).await?;
     finish_interrupted_swap(context, &order).await;
     // A download takes long, so it is done before the lock on all folders is taken.
     let (own_context, own_order) = (context.clone(), order.clone());
@@ -134,6 +136,16 @@ async fn announce_slot(context: &NodeContext, order: &PrepareData) -> Result<(),
     let stop =
         StopInstance { slot, token: order.generation, signal: libc::SIGTERM, grace: Millis(0), because };
     instances.stop_instance(stop).await
+}
+
+async fn announce_slot_of_clone(context: &NodeContext, order: &PrepareData) -> Result<(), ExecutorError> {
+    let state = context.applied_state();
+    let is_unknown = state.find_clone_of(&order.slot.service).is_some()
+        && !context.build_report(&state).slots.contains_key(&order.slot);
+    match &context.local_work.instances {
+        Some(instances) if is_unknown => instances.stop_instance(announce_clone_folder(order)).await,
+        _ => Ok(()),
+    }
 }
 
 fn prepare_folder(context: &NodeContext, order: &PrepareData, backup: Option<&Path>) -> anyhow::Result<()> {
