@@ -50,6 +50,7 @@ impl SimNode {
             let folder = host.disk.folders.in_place.get(&slot);
             if home.generation != UNMARKED
                 && folder.is_some_and(|folder| folder.mark.generation == home.generation)
+                && !self.has_reverted_data(host, ctx, &slot)
             {
                 changes.extend(self.report_volumes(&slot, home.generation));
                 changes.extend(self.make_due_backup(host, ctx, &slot, home.generation));

@@ -84,6 +84,13 @@ impl CloneDataChecker {
             && !self.rechosen.contains(&(name.clone(), clone.since));
         let has_data = spec.stack_owner().is_some() || spec.uses_database.is_some();
         let Some(slot) = name_stack_slot(name).filter(|_| is_judged && has_data) else { return Ok(()) };
+        let claimed_id = find_claim(state, process).map(|claim| claim.raft_id);
+        // The disk was wiped during the start. Only a container that mounts a volume can notice that, or be harmed by it.
+        let has_volume = spec.container_options().volumes.iter().any(|volume| volume.from.is_some());
+        if !has_volume && host.disk.folders.list_of_slot(&slot).is_empty() && host.disk.raft_id != claimed_id
+        {
+            return Ok(());
+        }
         let start = format!("{}@{} starts on {}", process.slot, process.token, host.name);
         let origin = self.find_origin(clone, host.disk.folders.writes_in_place(&slot));
         let moments = list_moments(clone, &slot, ctx);
