@@ -406,9 +406,7 @@ fn next_node_step(
             Some(format!("{id} does not come back")),
         ),
         // Its next boot is refused as a possible clone, so it does not return by itself.
-        NodeState::Lost
-            if find_shutdown(ctx, id) == Some(ShutdownView::Complete) && ctx.state.doubts_reboots(id) =>
-        {
+        NodeState::Lost if ctx.state.has_shut_down(id) && ctx.state.doubts_reboots(id) => {
             let condition = advise!(
                 "only the right one of its two hosts runs, and you say so: {attest}",
                 attest = Act::Attest(id.clone())
