@@ -222,6 +222,8 @@ fn worlds_that_once_broke_an_invariant_stay_clean() {
         (34_371_742_682, "a container without volumes that starts on a disk which has just been wiped"),
         (34_370_740_498, "a release that asks for a backup of reverted data"),
         (34_373_739_154, "a node that has shut down beside its clone, long before it boots again"),
+        (34_373_739_000, "a stopped stack that a one-off container wakes"),
+        (34_373_739_436, "an empty start of a database whose first primary was never recorded"),
         (17_179_901_231, "an older copy while the displaced data are on a replaced disk"),
         (17_179_901_009, "a node that replays an old recovery"),
         (17_179_902_979, "the end of a run that is due when a move is called off"),

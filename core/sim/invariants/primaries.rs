@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use quorate_formats::events::read_event_kind;
 use quorate_model::event_kinds::EventKind;
 use quorate_model::ids::{ServiceName, SlotId};
-use quorate_state::State;
 use quorate_state::event::Event;
 use quorate_state::primaries::PrimaryRecord;
+use quorate_state::{State, slot_range};
 
 use super::{InvariantBreach, InvariantCheckers};
 use crate::ground_truth::{CheckResult, TrueEvent};
@@ -54,7 +54,17 @@ impl WriteHistory {
         let is_forgotten = record.is_none_or(|now| {
             now.is_recovered && before.is_none_or(|before| before.rules != now.rules || !now.has_served)
         });
+        // The cluster has not heard of the first primary's writes, so the choice of an empty folder is all that it asks for.
+        let is_emptied = find_replicated(state).is_some_and(|(name, now)| {
+            let mut members = state.data.range(slot_range(name));
+            !now.has_served
+                && members.any(|(slot, data)| {
+                    data.home.as_ref().is_some_and(|home| home.since == state.revision)
+                        && state.runs_on_empty_start(slot)
+                })
+        });
         if is_forgotten
+            || is_emptied
             || is_restored
             || events.any(
                 |event| matches!(event, Event::Noted { text, .. } if read_event_kind(text) == Some(EventKind::LossAccepted)),

@@ -46,9 +46,10 @@ impl ServerChecker {
         asked: Option<&Command>,
         ctx: &SimContext,
     ) -> CheckResult {
-        // A release that is taken back may restore the stop.
+        // A release that is taken back may restore the stop, and so does the end of a one-off container that has woken a stack.
         self.0.retain(|name| {
             after.services.get(name).is_some_and(|service| service.stopped)
+                || after.is_woken_stack(name)
                 || after.project_of(name).is_some_and(|project| after.candidates.contains_key(project))
         });
         match asked {
