@@ -73,6 +73,12 @@ impl HarmJudge {
                 if self.last_act.is_none() {
                     self.writers.retain(|slot, _| state.data_home(slot) == self.state.data_home(slot));
                 }
+                // A clone that has ended takes its data along, and the next one of that name begins anew.
+                let before = &self.state;
+                self.writers.retain(|slot, _| {
+                    state.services.contains_key(&slot.service)
+                        || before.find_clone_of(&slot.service).is_none()
+                });
                 self.state = State::clone(state);
                 // A loss was accepted because the data were out of reach, and now they are back.
                 self.accepted.retain(|slot, lost| {

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::{GroupName, ServiceName};
+use quorate_model::spec::ServiceRole;
 use quorate_state::{ReleaseFate, ReleaseMember, RollbackKind, ServiceRecord, State};
 
 use crate::ground_truth::CheckResult;
@@ -76,8 +77,12 @@ pub(crate) fn check_fate(
     }
     if release.fate == ReleaseFate::Done {
         for (name, member) in release.members.iter().filter(|(name, _)| !edited.contains(*name)) {
-            // A site that answers errors may replace one that did too.
-            let is_bad = ImageFlaw::of(&member.spec).is_some_and(|flaw| flaw != ImageFlaw::AnswersErrors)
+            // A site that answers errors may replace one that did too. A step is judged by its exit, and not by a check.
+            let is_harmless = |flaw| {
+                flaw == ImageFlaw::AnswersErrors
+                    || (flaw == ImageFlaw::FailsCheck && member.spec.role() == ServiceRole::Step)
+            };
+            let is_bad = ImageFlaw::of(&member.spec).is_some_and(|flaw| !is_harmless(flaw))
                 && candidate.changes.contains_key(name)
                 && find_live(after, name).is_some_and(|service| service.wanted_count() > 0);
             if is_bad || has_other_image(after, member) {

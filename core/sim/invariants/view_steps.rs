@@ -20,6 +20,7 @@ use super::recoveries::is_before_recovery;
 use crate::ground_truth::{CheckResult, TrueEvent};
 use crate::host::SimHost;
 use crate::host::folders::Writes;
+use crate::host::images::image_of;
 use crate::host::process::SimProcess;
 
 #[derive(Clone, Default)]
@@ -89,8 +90,13 @@ impl StepTruth {
             process.slot.service == step.spec.name && !is_before_recovery(look.state, process.token)
         });
         let runs = self.done.iter().filter(|(process, _)| process.slot.service == step.spec.name);
-        let mut sufficient =
-            runs.skip_while(|(process, _)| !process.spec.has_same_instance_spec(&step.spec)).peekable();
+        // A rollback gives an earlier version the mounts of later ones, and keeps its run.
+        let kept = look.state.finished_run(&step.spec.name.first_slot()).map(|run| run.token);
+        let is_deployed = |process: &SimProcess| {
+            process.spec.has_same_instance_spec(&step.spec)
+                || (kept == Some(process.token) && image_of(&process.spec) == image_of(&step.spec))
+        };
+        let mut sufficient = runs.skip_while(|(process, _)| !is_deployed(process)).peekable();
         let database =
             step.spec.uses_database.as_ref().and_then(|project| look.ctx.database_server.find_live(project));
         let has_run = sufficient.peek().is_some();
