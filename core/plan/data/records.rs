@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use quorate_model::data::{DataMark, DataReport, DataSource};
 use quorate_model::ids::{NodeId, SlotId, Token};
+use quorate_model::observation::InstancePhase;
 use quorate_state::command::{Command, DataChange};
 use quorate_state::plan_report::WaitReason;
 use quorate_state::{Claim, DataReadiness, PendingData, State};
@@ -80,6 +81,19 @@ fn explain_failed_takeover(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) 
         .then(|| format!("its standby copy cannot be used, and {} is back with the newest data", home.node))
 }
 
+/// A recovery adopts what runs, even on a node that has lost its disk under the instance. Restarts in place would fail for
+/// ever, whereas a new grant finds the data missing, and offers the operator other data.
+fn explain_adopted_without_data(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<String> {
+    if claim.token.epoch == ctx.state.cluster.epoch || claim.stop.is_some() {
+        return None;
+    }
+    let has_failed = matches!(ctx.reported_instance(slot, claim)?.phase, InstancePhase::StartFailed(_));
+    let folders = ctx.data_report(&claim.node)?.folders_of(slot);
+    let is_missing = ctx.state.data_readiness(slot, claim) == DataReadiness::Confirmed
+        && folders.iter().all(|folder| !folder.mark.holds(claim.token));
+    (has_failed && is_missing).then(|| format!("its data are no longer on {}", claim.node))
+}
+
 /// Stops outdated claims, and confirms the folders of the others.
 pub(crate) fn follow_data(ctx: &mut PlanContext<'_>) {
     if ctx.state.data.is_empty() {
@@ -90,8 +104,10 @@ pub(crate) fn follow_data(ctx: &mut PlanContext<'_>) {
             if ctx.is_ending(slot, claim) || ctx.is_lost(&claim.node) || ctx.has_used_token(slot) {
                 continue;
             }
-            let outdated = explain_outdated_claim(ctx.state, slot, claim);
-            if let Some(because) = outdated.or_else(|| explain_failed_takeover(ctx, slot, claim)) {
+            let outdated = explain_outdated_claim(ctx.state, slot, claim)
+                .or_else(|| explain_failed_takeover(ctx, slot, claim))
+                .or_else(|| explain_adopted_without_data(ctx, slot, claim));
+            if let Some(because) = outdated {
                 // A service that is being stopped anyway has no reason to overtake its dependants.
                 if !ctx.is_wanted(slot) {
                     stop_in_order(ctx, slot, claim, because);

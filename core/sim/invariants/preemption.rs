@@ -107,6 +107,13 @@ fn has_other_reason(
     if folders.is_some_and(|report| report.find_failure(slot, *token).is_some()) {
         return true;
     }
+    // A recovery has adopted the claim, and its instance cannot start again because the node has no folder for it.
+    let has_failed = instance.is_some_and(|it| matches!(it.phase, InstancePhase::StartFailed(_)));
+    let has_no_folder =
+        folders.is_some_and(|report| report.folders_of(slot).iter().all(|it| !it.mark.holds(*token)));
+    if token.epoch < state.cluster.epoch && service.spec.state.dir.is_some() && has_failed && has_no_folder {
+        return true;
+    }
     // A failed release stops its new version, to see whether that has changed its data.
     if state.is_halted_for_inspection(&slot.service) {
         return true;
