@@ -146,7 +146,12 @@ pub(crate) fn list_deletions(state: &State, now: WallMs) -> Vec<Command> {
     let stays = |name: &GroupName, clone: &ProjectClone| match clone.stage {
         CloneStage::Ending => false,
         CloneStage::Open if clone.order.purpose == ClonePurpose::Proof => {
-            state.list_clone_services(name).iter().any(|it| it.stopped || it.spec.replicas == 0)
+            // A service that the original has scaled to zero has no instance in the proof's own release either.
+            let members = state.releases_of(name).next().map(|(_, release)| &release.members);
+            let began_empty =
+                |name| members.and_then(|all| all.get(name)).is_some_and(|it| it.spec.replicas == 0);
+            let services = state.list_clone_services(name);
+            services.iter().any(|it| it.stopped || (it.spec.replicas == 0 && !began_empty(&it.spec.name)))
         }
         CloneStage::Open | CloneStage::Emptying => clone.expires > now + LONGEST_DRAWN_LIFETIME,
     };
