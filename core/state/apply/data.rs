@@ -402,12 +402,9 @@ impl EntryApplier<'_> {
                     "{slot} starts on its standby copy on {node}; the reverted data stay on {}",
                     left.node
                 );
-                // The lost part of the log may have named another standby, whose copy is newer than the chosen one.
-                // Without numbers nothing tells, so the data count as displaced, which protects their standby copies.
-                if recovered.is_some()
-                    && self.state.cluster.recovery.is_some()
-                    && !self.state.numbers_copies()
-                {
+                // Another standby may have put a newer copy aside after the recovery, before the revert was known. Such a
+                // copy has no number to compare, so the data count as displaced, which protects their standby copies.
+                if recovered.is_some() && self.state.cluster.recovery.is_some() {
                     let chosen_by = Some(DisplacedData::BY_RECOVERY.to_owned());
                     add_displaced(
                         &mut data,
