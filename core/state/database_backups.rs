@@ -81,7 +81,13 @@ impl State {
             .filter(|(slot, data)| slot.ordinal < members && data.choice.is_none());
         let alive = undecided.filter(|(slot, _)| !self.is_data_home_lost(slot));
         let homes = alive.filter_map(|(slot, data)| Some((slot, &data.home.as_ref()?.node)));
-        homes.min_by_key(|(_, node)| self.nodes.get(*node).is_some_and(|record| record.cordoned))
+        // The data of two members may be on one node, where only the one that has the claim could start on the backup.
+        let is_blocked = |slot: &SlotId, node: &NodeId| {
+            self.level >= FeatureLevel::V0_14
+                && self.claims_of(service).any(|(other, claim)| other != slot && claim.node == *node)
+        };
+        let free = homes.filter(|(slot, node)| !is_blocked(slot, node));
+        free.min_by_key(|(_, node)| self.nodes.get(*node).is_some_and(|record| record.cordoned))
     }
 
     /// Refuses a backup that some other member could not copy from the seed, since each keeps its earlier data too.
