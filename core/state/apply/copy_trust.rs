@@ -66,6 +66,7 @@ impl EntryApplier<'_> {
             "the data of {slot} on {node} went back to an earlier state; its newer standby copy is kept"
         );
         self.emit_data_note(slot, Severity::Critical, text);
+        self.lapse_with_revert(slot, &node);
     }
 
     /// Carries out `--keep` for data that went back.

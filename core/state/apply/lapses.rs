@@ -39,6 +39,18 @@ impl EntryApplier<'_> {
         });
     }
 
+    /// The chosen copy has gone back with the rest of that node's disk, and may be the very folder that is reverted.
+    pub(super) fn lapse_with_revert(&mut self, slot: &SlotId, node: &NodeId) {
+        let chosen = self.state.data.get(slot).and_then(|data| data.choice.as_ref()?.copy.as_ref());
+        if self.state.level >= FeatureLevel::V0_14 && chosen.is_some_and(|(holder, _)| holder == node) {
+            self.withdraw_choice(slot);
+            let text = format!(
+                "the choice of other data for {slot} has lapsed, because the data on {node} went back"
+            );
+            self.emit_data_note(slot, Severity::Warning, text);
+        }
+    }
+
     /// The proof that a lost primary has stopped may take hours.
     pub(super) fn lapse_with_loss(&mut self, node: &NodeId) {
         self.lapse_switchovers(&format!("{node} is lost"), |_, _, record| has_role(record, node));
