@@ -232,6 +232,7 @@ fn worlds_that_once_broke_an_invariant_stay_clean() {
         (34_373_740_451, "a newer standby copy that a recovery has put aside before a revert is known"),
         (34_373_741_241, "a restore of a database with the data of two members on one node"),
         (34_373_741_831, "a copy that is chosen just before its host goes back to a snapshot"),
+        (34_373_741_830, "an inventory while the last writer of a stack is still stopping"),
         (17_179_901_231, "an older copy while the displaced data are on a replaced disk"),
         (17_179_901_009, "a node that replays an old recovery"),
         (17_179_902_979, "the end of a run that is due when a move is called off"),

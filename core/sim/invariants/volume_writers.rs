@@ -3,11 +3,28 @@
 
 use std::sync::Arc;
 
+use quorate_model::ids::{NodeId, SlotId};
 use quorate_state::State;
 use quorate_state::event::{Event, EventRecord};
 
 use crate::ground_truth::CheckResult;
 use crate::host::SimHost;
+
+fn is_unsettled(state: &State, node: &NodeId) -> bool {
+    state.nodes.get(node).is_some_and(|record| !record.is_settled())
+}
+
+fn check_no_writer(keeper: &SlotId, hosts: &[SimHost], excused: &[usize]) -> CheckResult {
+    for host in hosts.iter().filter(|host| !excused.contains(&host.index)) {
+        if let Some(writer) = host.processes.iter().find(|it| it.spec.writes_to_volumes_of(&keeper.service)) {
+            return Err(format!(
+                "{keeper} is granted while {} writes to its volume on {}",
+                writer.slot, host.name
+            ));
+        }
+    }
+    Ok(())
+}
 
 pub(super) fn check_commit(
     events: &[Arc<EventRecord>],
@@ -16,7 +33,18 @@ pub(super) fn check_commit(
     excused: &[usize],
 ) -> CheckResult {
     for record in events {
-        let Event::ClaimEnded { slot, node, token, .. } = &record.event else { continue };
+        let (slot, node, token) = match &record.event {
+            // Nothing exclusive is granted until such a node has stopped what has no claim, so the next grant is judged.
+            Event::ClaimEnded { node, .. } if state.is_some_and(|state| is_unsettled(state, node)) => {
+                continue;
+            }
+            Event::ClaimEnded { slot, node, token, .. } => (slot, node, token),
+            Event::Granted { slot, .. } if state.is_some_and(|state| state.cluster.recovery.is_some()) => {
+                check_no_writer(slot, hosts, excused)?;
+                continue;
+            }
+            _ => continue,
+        };
         let judged = hosts.iter().filter(|host| host.name == *node && !excused.contains(&host.index));
         let mut processes = judged.flat_map(|host| &host.processes);
         // After a recovery, an inventory replaces the restored claim by the later one under which the keeper was
