@@ -78,7 +78,10 @@ pub(super) fn revert_folders(host: &mut SimHost, ctx: &mut SimContext, slots: Ve
         ctx.count_event(CoverageEvent::FoldersReverted);
         ctx.log_event(&host.name, format_args!("has the data of {slot} reverted"));
         ctx.copy_truth.reverted.insert((slot.clone(), generation), folder.writes);
-        ctx.copy_truth.undecided.insert(slot, folder.writes);
+        // The host's own State may be from before an operator gave up the standby copies, and with them their count.
+        if !ctx.copy_truth.given_up_counts.contains(&slot) {
+            ctx.copy_truth.undecided.insert(slot, folder.writes);
+        }
     }
 }
 

@@ -15,6 +15,8 @@ pub(crate) struct CopyTruth {
     pub(crate) reverted: BTreeMap<(SlotId, Token), Writes>,
     /// The slots that must not start on such a folder, with what it holds.
     pub(crate) undecided: BTreeMap<SlotId, Writes>,
+    /// The slots whose file has dropped their standby copies, until a copy is counted again.
+    pub(crate) given_up_counts: BTreeSet<SlotId>,
     /// The newest standby copy at the time of a revert, until the cluster has told an operator of either.
     pub(crate) undone: BTreeMap<SlotId, Writes>,
     /// The highest generation of which a standby has stored a copy.

@@ -94,7 +94,10 @@ impl CloneDataChecker {
         let start = format!("{}@{} starts on {}", process.slot, process.token, host.name);
         let origin = self.find_origin(clone, host.disk.folders.writes_in_place(&slot));
         let moments = list_moments(clone, &slot, ctx);
-        let Some((_, dump)) = moments.iter().rfind(|(files, _)| *files == origin) else {
+        // A stack that has only a database may begin again with a new folder, which nothing mounts.
+        let has_no_files = state.has_only_database(&slot.service);
+        let found = moments.iter().rfind(|(files, _)| *files == origin);
+        let Some((_, dump)) = found.or(moments.last().filter(|_| has_no_files)) else {
             return Err(format!("{start} with files that began with {origin}, in place of {moments:?}"));
         };
         if let Some(dump) = dump.filter(|_| spec.uses_database.is_some()) {

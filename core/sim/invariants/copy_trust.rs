@@ -24,6 +24,12 @@ pub(super) fn observe_event(truth: &mut CopyTruth, event: &TrueEvent) {
             }
             // Without a standby, there is no newer copy to wait for.
             truth.undecided.retain(|slot, _| !state.standby_nodes(slot).is_empty());
+            truth.given_up_counts.retain(|slot| state.copy_count(slot).expected == 0);
+            let given_up = state
+                .copy_trust
+                .keys()
+                .filter(|slot| state.standby_nodes(slot).is_empty() && state.standby_policy(slot).is_none());
+            truth.given_up_counts.extend(given_up.cloned());
             // A recovery does not end this duty, unless it goes back to before the service or the numbers of copies.
             truth.undone.retain(|slot, _| {
                 let is_told = state.find_reverted_home(slot).is_some() || state.has_displaced_data(slot);
