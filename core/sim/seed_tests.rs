@@ -218,7 +218,10 @@ fn worlds_that_once_broke_an_invariant_stay_clean() {
         (34_371_739_994, "reverted data whose host and standby are gone for good"),
         (34_370_740_576, "a proof whose server is started empty"),
         (34_373_738_438, "a paused rollout whose earlier version has lost its volume to another service"),
-        (34_371_742_674, "a restore that forgets a clone between the preparation of its folder and its start"),
+        (
+            34_371_742_674,
+            "a restore that forgets a clone between the preparation of its folder and its start",
+        ),
         (34_371_742_682, "a container without volumes that starts on a disk which has just been wiped"),
         (34_370_740_498, "a release that asks for a backup of reverted data"),
         (34_373_739_154, "a node that has shut down beside its clone, long before it boots again"),
