@@ -119,6 +119,11 @@ impl State {
         }
     }
 
+    /// True if the rollback of this service alone would be refused, because another one has its earlier data now.
+    pub fn is_lone_rollback_contested(&self, name: &ServiceName) -> bool {
+        self.spec_for_rollback(name, None).is_ok_and(|earlier| self.check_lone_rollback(&earlier).is_err())
+    }
+
     /// Refuses to return one service of a project to data that have passed to another one.
     pub(crate) fn check_lone_rollback(&self, earlier: &ServiceSpec) -> Result<(), Rejection> {
         match self.list_contesting_members(earlier).next() {

@@ -137,6 +137,7 @@ pub(crate) fn steps_after_failed_rollout(state: &State, service: &ServiceRecord)
     };
     let name = &service.spec.name;
     let rollback = match &service.versions[..] {
+        _ if state.is_lone_rollback_contested(name) => Advice::default(),
         _ if state.spec_for_rollback(name, None).is_ok() => {
             advise!("roll back: {back}; or ", back = Act::RollBack(name.clone(), None))
         }

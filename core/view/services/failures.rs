@@ -175,7 +175,7 @@ fn find_suspect_change(ctx: &ViewContext<'_>, service: &ServiceRecord) -> Option
             && operation.begun_at > change.at
             && first.is_some_and(|first| operation.begun_at < first)
     });
-    if was_moved {
+    if was_moved || ctx.state.is_lone_rollback_contested(name) {
         return None;
     }
     let what = describe_deployment(ctx.state, name, change.version, change.cause, change.at);
