@@ -269,10 +269,12 @@ impl EntryApplier<'_> {
         let known = known.is_some();
         let has_lost_ports =
             service.spec_of(version).count_auto_ports() > self.state.ports_of(&found.slot, token).len();
-        // The cluster will generate another password, which would lock this instance out.
+        // A start in the lost part of the log may have got a password that this State lacks. The next one that the cluster
+        // generates would lock the instance out.
         let project = service.spec_of(version).uses_database.as_ref();
         let database = project.and_then(|project| self.state.project_databases.get(project));
-        let has_lost_password = database.is_some_and(|record| record.login.is_none());
+        let has_lost_password = database
+            .is_some_and(|record| record.login.is_none() || self.require_claim(&found.slot, token).is_err());
         let is_for_run = self.state.attempt_of_claim(&found.slot, token).is_some();
         let wanted = (self.state.is_replica(service, &found.slot)
             || self.state.awaits_its_node(service, &found.slot)
@@ -309,7 +311,7 @@ impl EntryApplier<'_> {
             let because = if known && has_lost_ports {
                 "the recovered cluster does not know its automatic ports"
             } else if known && has_lost_password {
-                "the recovered cluster does not know the password of its database"
+                "the recovered cluster may not know the password of its database"
             } else if known {
                 "it is not wanted, or was told to stop already"
             } else {
