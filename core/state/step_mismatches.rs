@@ -474,7 +474,10 @@ impl<'a> DataSteps<'a> {
         let possible = state.releases_of(project).filter(|(number, release)| {
             release.fate == ReleaseFate::Done
                 && Some(find_original(*number)) != running
-                && state.plan_project_rollback(project, Some(*number)).is_ok()
+                // A rollback that changes no service makes no release, so the mismatch would stay.
+                && state.plan_project_rollback(project, Some(*number)).is_ok_and(|plan| {
+                    !plan.members.is_empty() || !plan.removed.is_empty() || state.candidates.contains_key(project)
+                })
         });
         let judged =
             Vec::from_iter(possible.map(|(number, release)| {
