@@ -155,8 +155,28 @@ fn judge_proof(
     if release.fate == ReleaseFate::Done {
         return Some(Ok(()));
     }
+    if let Some(why) = explain_missing_prerequisite(state, name) {
+        return Some(Err(why));
+    }
     (now >= clone.expires).then(|| {
         Err(format!("its clone was not healthy after {}", describe_span(now.duration_since(clone.at))))
+    })
+}
+
+/// Such a proof would wait until it expires, and all other proofs would wait behind it.
+fn explain_missing_prerequisite(state: &State, name: &GroupName) -> Option<String> {
+    let services = state.list_clone_services(name).into_iter().filter(|it| it.wanted_count() > 0);
+    let mut unstarted =
+        services.map(|it| &it.spec).filter(|spec| state.claims_of(&spec.name).next().is_none());
+    unstarted.find_map(|spec| {
+        let relations = spec.relations();
+        let absent = relations.prerequisites().find(|other| {
+            state.services.get(*other).is_some_and(|record| {
+                record.spec.replicas == 0
+                    && (relations.needs.contains(*other) || state.is_start_gated_by(&spec.name, record))
+            })
+        })?;
+        Some(format!("{} cannot start, because {absent} has no replicas", spec.name))
     })
 }
 
