@@ -242,6 +242,7 @@ fn worlds_that_once_broke_an_invariant_stay_clean() {
         (34_375_738_704, "a forced quorum that forgets the rotation of a database's password"),
         (34_375_738_838, "data from before a step whose release differs only in a mount"),
         (34_374_738_992, "a proof in which a prerequisite has no replicas"),
+        (34_375_738_802, "a restore that finds the stack of a deleted clone running"),
         (17_179_901_231, "an older copy while the displaced data are on a replaced disk"),
         (17_179_901_009, "a node that replays an old recovery"),
         (17_179_902_979, "the end of a run that is due when a move is called off"),

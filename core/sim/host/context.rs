@@ -290,7 +290,8 @@ impl SimContext {
                     | Event::InventoryTaken { .. }
                     | Event::ServiceDeployed { .. }
                     | Event::Noted { .. }
-            )
+            ) || (state.cluster.recovery.is_some()
+                && matches!(record.event, Event::Granted { .. } | Event::ClaimEnded { .. }))
         };
         let entry = releases::effective_entry(state, entry);
         let state = events.iter().any(needs_state).then(|| Box::new(state.clone()));
