@@ -25,7 +25,7 @@ use std::cmp::Reverse;
 
 use quorate_formats::events::LOSS_ACCEPTED;
 use quorate_model::ids::SlotId;
-use quorate_model::primary::{MemberData, MemberDuty, ReplicationPosition};
+use quorate_model::primary::{MemberData, MemberDuty, ReplicationPosition, TERMS_PER_EPOCH};
 use quorate_model::units::Millis;
 
 use super::{Candidate, MemberSet, MemberStanding, RoleHolder, SwitchRequest, SyncRule};
@@ -365,11 +365,26 @@ impl<'a> MemberSet<'a> {
         };
         let mut candidate = self.nominate(chosen, LOSS_ACCEPTED.to_owned())?;
         candidate.may_lose = true;
+        candidate.highest_term = candidate.highest_term.max(self.bound_terms_of_deleted_service());
         // The earlier rules protect only writes that are now given up, so the wanted rule needs no switchover.
         if chosen.slot.ordinal < self.wanted_rule.members {
             candidate.rule = self.wanted_rule;
         }
         Ok(candidate)
+    }
+
+    /// A member that has not answered may have the data of a deleted service of this name, whose terms nobody knows. They
+    /// must not win against the writes of a forced first primary. Each of those terms has taken an entry of the log.
+    fn bound_terms_of_deleted_service(&self) -> u64 {
+        let has_earlier_data = |member: &MemberStanding<'_>| {
+            let home = self.state.data_home(&member.slot);
+            member.data().is_none() && home.is_some_and(|home| home.generation < self.record.round)
+        };
+        if self.record.has_served || self.record.is_recovered || !self.members.iter().any(has_earlier_data) {
+            return 0;
+        }
+        let skipped = self.state.recovery_epoch().0.saturating_sub(1).saturating_mul(TERMS_PER_EPOCH);
+        skipped.saturating_add(self.state.revision.0.min(TERMS_PER_EPOCH / 2))
     }
 
     fn choose_with_loss(&self, request: &SwitchRequest) -> Option<&MemberStanding<'a>> {
