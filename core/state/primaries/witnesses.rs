@@ -111,12 +111,13 @@ impl<'a> MemberSet<'a> {
         (!self.is_broken(member)).then_some(RETURN_PATIENCE)
     }
 
-    /// A member that is still starting after an operator has chosen older copies and accepted the loss. Those commands
-    /// follow one another at once when a restore is undone, and the member that starts last may be the furthest.
+    /// A member that is still starting after an operator has chosen older copies, or recovered the cluster, and accepted the
+    /// loss. Those commands follow one another at once, and the member that starts last may be the furthest.
     pub fn find_starting_member(&self) -> Option<&MemberStanding<'a>> {
         let accepts_loss = self.record.request.as_ref().is_some_and(|request| request.accepts_loss);
         let waited = self.members.iter().filter_map(|member| Some(member.instance?.phase_age)).max();
-        if !accepts_loss || self.record.restored.is_none() || waited >= Some(RETURN_PATIENCE) {
+        let follows_way_back = self.record.restored.is_some() || self.record.is_recovered;
+        if !accepts_loss || !follows_way_back || waited >= Some(RETURN_PATIENCE) {
             return None;
         }
         self.members.iter().find(|member| {
