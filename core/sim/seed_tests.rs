@@ -245,6 +245,7 @@ fn worlds_that_once_broke_an_invariant_stay_clean() {
         (34_375_738_802, "a restore that finds the stack of a deleted clone running"),
         (34_374_739_651, "a forced first primary beside a silent member with the data of a deleted service"),
         (34_374_739_970, "a forced promotion after a recovery, while the only member is still starting"),
+        (34_374_739_798, "a fenced node beside its clone"),
         (17_179_901_231, "an older copy while the displaced data are on a replaced disk"),
         (17_179_901_009, "a node that replays an old recovery"),
         (17_179_902_979, "the end of a run that is due when a move is called off"),

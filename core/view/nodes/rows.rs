@@ -167,8 +167,8 @@ fn explain_node(ctx: &ViewContext<'_>, id: &NodeId, record: &NodeRecord, state: 
     because.extend(record.facts.plugins.values().filter_map(|plugin| plugin.trouble.clone()));
     let mut next = messages::next_steps(ctx, &waiting);
     if ctx.quorum_advice.is_none() {
-        let foreseen = find_wait_for_node(ctx, id)
-            .filter(|_| state == NodeState::Lost && !has_shut_down_beside_clone(ctx, id));
+        let foreseen =
+            find_wait_for_node(ctx, id).filter(|_| state == NodeState::Lost && !is_off_beside_clone(ctx, id));
         match foreseen.map(|wait| list_steps_of_waiting(ctx, id, wait)).filter(|steps| !steps.is_empty()) {
             Some(steps) => next.extend(steps),
             None => next.extend(next_node_step(ctx, id, record, state)),
@@ -373,9 +373,11 @@ fn count_needing_proof(ctx: &ViewContext<'_>, id: &NodeId) -> usize {
     services.filter(|service| service.exclusive || service.spec.standby_loss_limit().is_some()).count()
 }
 
-/// The next boot of such a node is refused as a possible clone, so it does not return by itself.
-fn has_shut_down_beside_clone(ctx: &ViewContext<'_>, id: &NodeId) -> bool {
-    ctx.state.has_shut_down(id) && ctx.state.doubts_reboots(id)
+/// The next boot of a node that has shut down or was fenced is then refused as a possible clone, so it does not return by itself.
+fn is_off_beside_clone(ctx: &ViewContext<'_>, id: &NodeId) -> bool {
+    let is_proven_off = ctx.state.nodes.get(id).is_some_and(|record| record.proof().is_some());
+    (ctx.state.has_shut_down(id) || (is_proven_off && !ctx.state.awaits_rejoin(id)))
+        && ctx.state.doubts_reboots(id)
 }
 
 /// Returns the next step for a suspect, lost or leaving node.
@@ -411,7 +413,7 @@ fn next_node_step(
             None,
             Some(format!("{id} does not come back")),
         ),
-        NodeState::Lost if has_shut_down_beside_clone(ctx, id) => {
+        NodeState::Lost | NodeState::Fenced if is_off_beside_clone(ctx, id) => {
             let condition = advise!(
                 "only the right one of its two hosts runs, and you say so: {attest}",
                 attest = Act::Attest(id.clone())
