@@ -32,6 +32,7 @@ pub(super) fn data_to_prepare(
         let instance = own.slots.get(slot).and_then(|report| report.instance.as_ref());
         let is_due = pending.node == own.node
             && !state.would_start_on_reverted_data(slot)
+            && !state.would_load_before_purge(slot, pending.generation)
             && claim_token.is_none_or(|token| token == pending.generation)
             && instance.is_none_or(|instance| !instance.phase.may_run());
         is_due.then(|| PrepareData {

@@ -20,7 +20,9 @@ use quorate_model::project_database::{DatabaseVersion, ProjectDatabase};
 use quorate_model::stack_volumes::RestoreScope;
 use quorate_model::units::WallMs;
 
-use crate::{BackupNeed, DatabaseLoad, DatabasePeriod, DatabaseVersions, ReplacedDatabase, State};
+use crate::{
+    BackupNeed, DatabaseLoad, DatabasePeriod, DatabaseTenure, DatabaseVersions, ReplacedDatabase, State,
+};
 
 /// A copy from before the oldest period has no database any more.
 const MAX_PERIODS: usize = 64;
@@ -213,6 +215,14 @@ impl State {
             return DatabaseNeed::Return(version);
         }
         self.find_unsettled_version(slot).map_or(DatabaseNeed::Keep, DatabaseNeed::Settle)
+    }
+
+    /// True if the server has yet to erase the database of a purged project of this name, and would erase with it the dump
+    /// that this generation loads.
+    pub fn would_load_before_purge(&self, slot: &SlotId, generation: Token) -> bool {
+        let record = self.find_slot_project(slot).and_then(|project| self.project_databases.get(project));
+        record.is_some_and(|record| record.tenure == DatabaseTenure::Purging)
+            && self.find_database_need(slot, generation) == DatabaseNeed::FromBackup
     }
 
     /// The version that the node has to make live for this generation. `loaded` is the one with the dump of its backup.
