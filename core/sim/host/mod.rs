@@ -79,6 +79,8 @@ pub(super) struct SimHost {
     booted_us: u64,
     /// The time during this boot that the host's clock did not count.
     uncounted_us: u64,
+    /// True if the clock of an earlier boot has missed time. The age of a standby copy from then outlasts that boot.
+    pub(crate) had_uncounted_time: bool,
     pub(super) paused: Option<HostPause>,
     /// When the host last resumed from a pause or suspend, in true microseconds.
     pub(super) resumed_at_us: Option<u64>,
@@ -138,6 +140,7 @@ impl SimHost {
             keeps_boot: false,
             booted_us: 0,
             uncounted_us: 0,
+            had_uncounted_time: false,
             paused: None,
             paused_lease_until: BootMs(0),
             resumed_at_us: None,
@@ -279,6 +282,7 @@ impl SimHost {
         self.unnoticed_pauses = Millis(0);
         if !self.keeps_boot {
             self.booted_us = ctx.now_us;
+            self.had_uncounted_time |= self.uncounted_us > 0;
             self.uncounted_us = 0;
             self.paused_lease_until = BootMs(0);
         }

@@ -44,7 +44,8 @@ pub(super) fn check_loss(history: &DataHistory, host: &SimHost, process: &SimPro
         return Ok(());
     };
     // As with leases, nothing can be promised of a host that stood still.
-    if newest.token != *replaced || newest.has_outlived_claim || host.has_clock_stood_still() {
+    let has_stood_still = host.has_clock_stood_still() || host.had_uncounted_time;
+    if newest.token != *replaced || newest.has_outlived_claim || has_stood_still {
         return Ok(());
     }
     let lost = newest.writes.last.saturating_sub(found_writes.last);
