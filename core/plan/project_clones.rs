@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_model::ids::{GroupName, NodeId};
+use quorate_model::ids::{GroupName, NodeId, SlotId};
 use quorate_model::job::Timetable;
 use quorate_model::observation::Observed;
 use quorate_model::project_clone::rehearsal::describe_span;
@@ -98,24 +98,33 @@ fn tend_clone(
     steer(CloneAction::End { since, because })
 }
 
-/// Says why the clone no longer has the data with which it began. Only a proof minds other files, because people may try
+/// Says why the clone no longer has the data with which it began. Only a proof minds other data, because people may try
 /// anything on a clone of their own.
 fn explain_lost_data(state: &State, name: &GroupName, is_proof: bool) -> Option<&'static str> {
     if state.has_clone_lost_database(name) || has_emptied_server(state, name) {
         return Some("its server has lost its database");
     }
-    let files = state.data.get(&state.find_project_slot(name)?)?;
-    (is_proof && !files.displaced.is_empty()).then_some("its files are no longer those of the backup")
+    if !is_proof {
+        return None;
+    }
+    let was_replaced = |slot| state.data.get(&slot).is_some_and(|data| !data.displaced.is_empty());
+    // After a recovery, the server may run on the folder of a later proof, and then waits for an operator to promote it.
+    if find_own_server(state, name).is_some_and(was_replaced) {
+        return Some("its database is no longer that of the backup");
+    }
+    was_replaced(state.find_project_slot(name)?).then_some("its files are no longer those of the backup")
+}
+
+/// The instance of the clone's database server, if that is a part of a clone.
+fn find_own_server(state: &State, name: &GroupName) -> Option<SlotId> {
+    let server = &state.project_databases.get(name)?.wanted.server;
+    state.find_clone_of(server).is_some().then(|| server.first_slot())
 }
 
 /// Such a server waits for an operator to promote it, so it would never report that the database is missing.
 fn has_emptied_server(state: &State, name: &GroupName) -> bool {
     let has_data = state.project_clones.get(name).is_some_and(|clone| clone.order.data != CloneData::Nothing);
-    let server = state.project_databases.get(name).map(|record| &record.wanted.server);
-    has_data
-        && server.is_some_and(|server| {
-            state.find_clone_of(server).is_some() && state.runs_on_empty_start(&server.first_slot())
-        })
+    has_data && find_own_server(state, name).is_some_and(|server| state.runs_on_empty_start(&server))
 }
 
 fn is_draining(state: &State, node: &NodeId) -> bool {
