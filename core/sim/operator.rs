@@ -14,6 +14,7 @@ use quorate_state::{Answer, State};
 
 use crate::ground_truth::TrueEvent;
 use crate::host::SimHost;
+use crate::host::clones::has_rebooted_beside_clone;
 use crate::host::context::SimContext;
 use crate::host::messages::{LogHistory, ProposalOrigin, SimEvent, SimMessage};
 use crate::random::SimRandom;
@@ -254,9 +255,10 @@ impl SimOperator {
         if request.answer.is_some() || request.tries >= MAX_TRIES {
             return;
         }
-        // An attestation must still be true when it is repeated.
+        // An attestation must still be true when it is repeated. For a host that is taken for a clone, it is about the boot before.
         if let Command::AttestDead { node, .. } = &request.proposal.command
             && ctx.host_by_name(node).is_some_and(|host| hosts[host].powered_on)
+            && !is_taken_for_clone(node, hosts, ctx)
         {
             request.tries = MAX_TRIES;
             return;
@@ -440,6 +442,11 @@ pub(super) fn draw_settings_change(random: &mut SimRandom) -> Command {
         _ => ("heartbeat.interval", ["100ms", "200ms"][random.draw_index(2)]),
     };
     Command::ChangeSettings(vec![SettingChange { name: name.to_owned(), value: value.to_owned() }])
+}
+
+pub(super) fn is_taken_for_clone(node: &NodeId, hosts: &[SimHost], ctx: &SimContext) -> bool {
+    let found = ctx.host_by_name(node).zip(newest_state(hosts, ctx));
+    found.is_some_and(|(host, state)| has_rebooted_beside_clone(&hosts[host], state))
 }
 
 /// Attests that a node is dead as an operator standing at the machine would: only if the host is really off. The

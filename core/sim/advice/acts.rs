@@ -10,9 +10,8 @@ use quorate_state::{Act, State};
 use crate::CoverageEvent;
 use crate::data_choices::list_copies;
 use crate::host::SimHost;
-use crate::host::clones::{attest_rebooted_host, has_rebooted_beside_clone};
 use crate::inject_fault::cut_link;
-use crate::operator::newest_state;
+use crate::operator::{is_taken_for_clone, newest_state};
 use crate::planted_bugs::BugKind;
 use crate::random::SimRandom;
 use crate::recovery::{UNTIL_ADVISED_MS, force_quorum, is_former_member};
@@ -24,18 +23,9 @@ const TYPING_US: u64 = 1_500_000;
 /// Returns the number of the request, if the act is a command.
 pub(super) fn carry_out(world: &mut SimWorld, act: &Act, random: &mut SimRandom) -> Option<usize> {
     // The alert about a clone says to leave the right host running. It may be the only voter.
-    if let Act::Attest(node) = act
-        && let Some(host) = world.ctx.host_by_name(node)
-        && let Some(state) = newest_state(&world.hosts, &world.ctx).cloned()
-        && has_rebooted_beside_clone(&world.hosts[host], &state)
-    {
-        // The operator tries each host, because some are off or cut off. The expected revision lets only one attempt count.
-        for at in 0..world.hosts.len() {
-            attest_rebooted_host(&world.hosts[host], &mut world.ctx, &state, at, at);
-        }
-        return None;
+    if !matches!(act, Act::Attest(node) if is_taken_for_clone(node, &world.hosts, &world.ctx)) {
+        act_on_hosts(world, act, random)?;
     }
-    act_on_hosts(world, act, random)?;
     let state = newest_state(&world.hosts, &world.ctx)?;
     let command = match act {
         Act::KeepData(slot) if world.ctx.has_bug(BugKind::AdviceHidesLoss) => {
@@ -103,10 +93,7 @@ pub(super) fn fits_hosts(world: &SimWorld, viewer: usize, act: &Act) -> bool {
     let SimWorld { hosts, ctx, .. } = world;
     match act {
         // Such a host is on already, and the alert about its clone says what to do.
-        Act::BringBack(node) => !ctx
-            .host_by_name(node)
-            .zip(newest_state(hosts, ctx))
-            .is_some_and(|(host, state)| has_rebooted_beside_clone(&hosts[host], state)),
+        Act::BringBack(node) => !is_taken_for_clone(node, hosts, ctx),
         Act::RepairNetwork => {
             hosts.iter().any(|host| !ctx.network.is_open(viewer, host.index, 0, ctx.now_us))
         }
