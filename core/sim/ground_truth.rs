@@ -51,6 +51,8 @@ pub(super) enum TrueEvent {
         slot: SlotId,
         halves: Vec<SimFolder>,
         replaced: Option<SimFolder>,
+        /// When the source read its folder.
+        read_at_us: u64,
     },
     /// An entry was committed in the current history and produced this State.
     Committed {

@@ -79,8 +79,8 @@ pub(super) struct SimHost {
     booted_us: u64,
     /// The time during this boot that the host's clock did not count.
     uncounted_us: u64,
-    /// True if the clock of an earlier boot has missed time. The age of a standby copy from then outlasts that boot.
-    pub(crate) had_uncounted_time: bool,
+    /// When its clock last went on after standing still, in this boot or an earlier one.
+    pub(crate) stall_ended_us: u64,
     pub(super) paused: Option<HostPause>,
     /// When the host last resumed from a pause or suspend, in true microseconds.
     pub(super) resumed_at_us: Option<u64>,
@@ -140,7 +140,7 @@ impl SimHost {
             keeps_boot: false,
             booted_us: 0,
             uncounted_us: 0,
-            had_uncounted_time: false,
+            stall_ended_us: 0,
             paused: None,
             paused_lease_until: BootMs(0),
             resumed_at_us: None,
@@ -194,11 +194,6 @@ impl SimHost {
 
     pub(super) fn wall_clock_at(&self, now_us: u64) -> WallMs {
         WallMs(true_wall_clock(now_us).0.saturating_add_signed(self.wall_offset_ms))
-    }
-
-    /// True if the host's clock has missed time in a pause.
-    pub(super) fn has_clock_stood_still(&self) -> bool {
-        self.uncounted_us > 0
     }
 
     /// True if the host may hold a lease that a clock pause has prolonged.
@@ -282,7 +277,6 @@ impl SimHost {
         self.unnoticed_pauses = Millis(0);
         if !self.keeps_boot {
             self.booted_us = ctx.now_us;
-            self.had_uncounted_time |= self.uncounted_us > 0;
             self.uncounted_us = 0;
             self.paused_lease_until = BootMs(0);
         }
@@ -332,6 +326,7 @@ impl SimHost {
         let Some(pause) = self.paused.take() else { return };
         if !pause.clock_runs {
             self.uncounted_us += ctx.now_us.saturating_sub(pause.since_us);
+            self.stall_ended_us = ctx.now_us;
             self.paused_lease_until = self.clock_at(ctx.now_us) + LONGEST_LEASE;
         }
         self.resumed_at_us = Some(ctx.now_us);

@@ -216,6 +216,7 @@ impl SimNode {
             let latest = ctx.copy_truth.latest_copied.entry(slot.clone()).or_default();
             *latest = copy.record.generation.max(*latest);
             let halves = copy.halves.into_iter().flatten().collect();
+            let read_at_us = copy.read_at_us.unwrap_or(ctx.now_us);
             let replaced =
                 host.disk.folders.standbys.insert(slot.clone(), copy).and_then(|old| old.halves[0]);
             ctx.true_events.push(TrueEvent::StandbyStored {
@@ -223,6 +224,7 @@ impl SimNode {
                 slot: slot.clone(),
                 halves,
                 replaced,
+                read_at_us,
             });
         }
     }

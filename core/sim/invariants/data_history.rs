@@ -39,6 +39,8 @@ pub(super) struct SlotDataHistory {
     pub(super) given_up: BTreeSet<Token>,
     /// For each failover to a standby copy: the generation that it replaces, and the span of writes that it may lose.
     pub(super) bounded_losses: BTreeMap<Token, (Token, Millis)>,
+    /// When the source read the newest standby copy of each host.
+    pub(super) copies_read_at_us: BTreeMap<usize, u64>,
     /// The generations that were granted while an operator's choice of a backup was open.
     pub(super) restores: BTreeSet<Token>,
     /// The number of the disk that the node had at each grant.
@@ -68,6 +70,9 @@ impl DataHistory {
         match truth {
             TrueEvent::Spawned { host, process } if process.spec.state.dir.is_some() => {
                 self.observe_start(*host, process);
+            }
+            TrueEvent::StandbyStored { host, slot, read_at_us, .. } => {
+                self.slots.entry(slot.clone()).or_default().copies_read_at_us.insert(*host, *read_at_us);
             }
             TrueEvent::Ended { host, process, .. } => {
                 let newest = self.slots.get_mut(&process.slot).and_then(|history| history.newest.as_mut());

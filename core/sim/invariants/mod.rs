@@ -174,7 +174,7 @@ impl InvariantCheckers {
                 let told = copy_trust::check_erasure(&ctx.copy_truth, slot, folder.writes, hosts);
                 self.name_breach(Invariant::NoNewestDataAreErased, told)?;
             }
-            TrueEvent::StandbyStored { host, slot, halves, replaced } => {
+            TrueEvent::StandbyStored { host, slot, halves, replaced, .. } => {
                 let whole = standby_copies::check_whole(&hosts[*host], slot, halves);
                 self.name_breach(Invariant::AStandbyCopyIsOfOneMoment, whole)?;
                 let newer = standby_copies::check_not_older(&hosts[*host], slot, halves, *replaced);

@@ -43,8 +43,9 @@ pub(super) fn check_loss(history: &DataHistory, host: &SimHost, process: &SimPro
     else {
         return Ok(());
     };
-    // As with leases, nothing can be promised of a host that stood still.
-    let has_stood_still = host.has_clock_stood_still() || host.had_uncounted_time;
+    // The host measures the copy's age with its own clock, so it misses the time for which that clock has stood still since.
+    let has_stood_still =
+        history.copies_read_at_us.get(&host.index).is_some_and(|at| *at < host.stall_ended_us);
     if newest.token != *replaced || newest.has_outlived_claim || has_stood_still {
         return Ok(());
     }
