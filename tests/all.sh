@@ -198,7 +198,7 @@ in_memory() { # COMMAND..
 
 timed tools install_tools
 if is_required libvirt || has_libvirt; then cargo_flags+=(--features libvirt); fi
-# The earlier releases come later, because they reuse the compiled dependencies.
+# The earlier releases come later, because they are compiled while the lanes wait.
 mapfile -t host_parts < <(printf '%s\n' "${!TESTS_OF[@]}" | grep -vxE 'released|old-releases')
 early=()
 for part in "${required[@]}"; do [[ $part =~ ^(released|old-releases)$ ]] || early+=("$part"); done

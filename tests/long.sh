@@ -88,9 +88,6 @@ find_tests() { # NAME
   fi
 }
 
-# An earlier release reuses the dependencies of the tests, so those are built first.
-find_release() { find_tests system >/dev/null && tests/parts/released.sh "$1"; }
-
 list_tests() { "$1" --list "${@:3}" | sed -n "s/^\($2.*\): test$/\1/p"; } # PROGRAM BEGINNING [OPTION]
 
 failures=0
@@ -182,7 +179,7 @@ run_form() { # ARGUMENT..
       QUORATE_REDIS_PACKAGES=$(tests/parts/site-packages.sh redis redis-server)
       export QUORATE_REDIS_PACKAGES
       if [ "$form" = "site upgrade" ]; then
-        program=$(find_release last)
+        program=$(tests/parts/released.sh last)
         export QUORATE_OLD_PACKAGES=${program%/*}/packages
         [ -e "$QUORATE_OLD_PACKAGES/SHA256SUMS" ] ||
           DPKG_DEB_COMPRESSOR_LEVEL=0 packaging/package.sh "$QUORATE_OLD_PACKAGES" "$program"
@@ -191,11 +188,11 @@ run_form() { # ARGUMENT..
     "site laptop")
       QUORATE_ROWS=$(IFS=, && echo "$*")
       export QUORATE_ROWS
-      [[ $QUORATE_ROWS != guides && $QUORATE_ROWS != hold && $QUORATE_ROWS != guides,*upgrade* ]] || find_release last
+      [[ $QUORATE_ROWS != guides && $QUORATE_ROWS != hold && $QUORATE_ROWS != guides,*upgrade* ]] || tests/parts/released.sh last
       ;;
     "site front" | "site clones") export QUORATE_ROWS="$*" ;;
     stack-edits) QUORATE_CASES=$((size * 100)) run_tests cluster::stack_edits:: ordinary ;;
-    old-stacks) find_release keepers ;;
+    old-stacks) tests/parts/released.sh keepers ;;
     elections) [ -n "${QUORATE_TESTS:-}" ] || build system >/dev/null ;; # Only a whole build makes the examples.
     compose | crontabs) [ -z "$size" ] || export QUORATE_PERCENT=90 QUORATE_FAILOVER_PERCENT=75 ;;
     soak) export QUORATE_SERVICES=${2:-50} ;;

@@ -1,15 +1,24 @@
 #!/usr/bin/env bash
-# Unpacks the sources of a release, so that Cargo builds them with those of this checkout's compiled dependencies that fit:
-# released-source.sh COMMIT FOLDER. Build there with --workspace and a test or an example, which selects the same features.
+# Unpacks the sources of a release, with a profile `lanes` that compiles quickly: released-source.sh COMMIT FOLDER.
+# A release keeps the versions of its own Cargo.lock, because they decide how it talks and what it stores.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 commit=$1
 source=$2
 mkdir -p "$source"
 git archive "$commit" | tar x -m -C "$source"
-# Only with the same profiles does Cargo take the dependencies that are already compiled.
 sed -i '/^\[profile\./,$d' "$source/Cargo.toml"
-# The release's own crates are not optimised, because that would take longer than the tests that run them.
-sed -n '/^\[profile\./,$p' Cargo.toml | sed '/^quorate-/d' >>"$source/Cargo.toml"
-# A release keeps the versions of its own Cargo.lock, because they decide how it talks and what it stores.
-tests/parts/copy-dependencies.sh "${CARGO_TARGET_DIR:-target}" "$source/target"
+# Only what a node needs to keep its heartbeats is optimised. More would take longer than the tests that run the program.
+{
+  cat <<PROFILES
+[profile.lanes]
+inherits = "dev"
+debug = false
+debug-assertions = false
+lto = "off"
+[profile.lanes.package]
+openraft = { opt-level = 1, debug-assertions = true }
+PROFILES
+  printf '%s = { opt-level = 1 }\n' bytes h2 http hyper memchr miniz_oxide parking_lot{,_core} rustls serde_json tokio{,-rustls,-util} tonic
+  printf '%s = { opt-level = 3 }\n' crypto-bigint elliptic-curve p256 primeorder ring sha2
+} >>"$source/Cargo.toml"

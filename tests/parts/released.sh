@@ -3,7 +3,6 @@
 #   released.sh --built [RELEASE]     the same, but fails where it is not built yet
 #   released.sh --commit [RELEASE]    which commit that is
 # RELEASE is `last` (the default), `previous`, `keepers`, `middle`, `oldest` or a commit.
-# It takes what this checkout has compiled of its dependencies: run it after `cargo test --profile lanes --workspace --no-run`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -47,8 +46,7 @@ rm -rf "$folder"
 trap 'rm -rf "$folder/source"' EXIT
 tests/parts/copy-dependencies.sh "$kept" "$folder/source/target"
 tests/parts/released-source.sh "$commit" "$folder/source"
-# With a test as well, since that makes the dependencies those of the tests here.
-build=(env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 cargo build --profile lanes --quiet --workspace --bin quorate --test tidy)
+build=(env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 cargo build --profile lanes --quiet --bin quorate)
 (cd "$folder/source" && { "${build[@]}" --offline || "${build[@]}"; }) >&2
 mv "$folder/source/target/lanes/quorate" "$folder/quorate"
 rm -rf "$kept"
