@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs a few of the long forms and of the groups of the lane `heavy`. The commit chooses which, so that all come up in turn.
 #
-#   tests/turn.sh                    the turn of this commit, as .ci/run takes it
+#   tests/turn.sh                    the turn of this commit
+#   tests/turn.sh --within SECONDS   the same, as .ci/run takes it; if it needs more time, the next turn that fits
 #   tests/turn.sh NUMBER             the turn with this number
 #   tests/turn.sh --list             all turns, and the tests that are in none yet
 #   tests/turn.sh --record NAME..    runs these, such as `storage`, `'site year'` or `'heavy demo'`, and records each that passes
@@ -54,6 +55,22 @@ record_pass() { # NAME SECONDS
   echo "$rows" >"$passes"
 }
 
+# Prints the first turn from NUMBER on that fits, if there is one. A machine that is short of time is a slow one, so
+# a turn has to fit even if it takes half as long again as it once did.
+find_fitting_turn() { # NUMBER SECONDS
+  local step index
+  for ((step = 0; step < ${#turns[@]}; step++)); do
+    index=$((($1 - 1 + step) % ${#turns[@]}))
+    ((lengths[index] * 3 / 2 > $2)) || { echo $((index + 1)) && return; }
+  done
+}
+
+within=
+if [[ ${1:-} = --within && ${2:-} =~ ^-?[0-9]+$ ]]; then
+  within=$2
+  shift 2
+fi
+
 failed=()
 case ${1:-} in
   --list)
@@ -77,6 +94,11 @@ case ${1:-} in
     [ ${#turns[@]} != 0 ] || fail "$passes records no pass"
     number=$((10#${1:-$(($(git rev-list --count HEAD) % ${#turns[@]} + 1))}))
     ((number >= 1 && number <= ${#turns[@]})) || fail "the turns are 1 to ${#turns[@]}"
+    if [ -n "$within" ]; then
+      due=$number number=$(find_fitting_turn "$number" "$within")
+      [ "$number" = "$due" ] || printf '\nnot run, because only %s s are left: %s\n' "$within" "$(describe_turn "$due")"
+      [ -n "$number" ] || exit 0
+    fi
     printf '\n== %s\nto repeat it: tests/turn.sh %s\n' "$(describe_turn "$number")" "$number"
     mapfile -t chosen < <(printf '%s' "${turns[number - 1]}")
     for name in "${chosen[@]}"; do run_test "$name" || failed+=("$name"); done
