@@ -250,6 +250,7 @@ fn worlds_that_once_broke_an_invariant_stay_clean() {
         (34_374_740_167, "a standby whose clock stands still, and which then reboots"),
         (34_376_738_582, "an attestation that crosses the new facts of its rebooted host"),
         (34_376_738_900, "a recovery that leaves a proof with the server of a later one"),
+        (34_377_838_386, "a failing instance and a waiting replica, for which the same host returns"),
         (17_179_901_231, "an older copy while the displaced data are on a replaced disk"),
         (17_179_901_009, "a node that replays an old recovery"),
         (17_179_902_979, "the end of a run that is due when a move is called off"),

@@ -15,7 +15,7 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::spec::MoveAfter;
 use quorate_state::command::{Command, RunVerdict};
 use quorate_state::plan_report::{StayReason, Subject, WaitCause, WaitReason};
-use quorate_state::{OperationKind, OperationResult, ServiceRecord, limits};
+use quorate_state::{OperationKind, OperationResult, ServiceRecord, limits, slot_range};
 
 use crate::context::{PlanContext, is_failing};
 use crate::data::standby_failover::find_expected_standby;
@@ -25,7 +25,8 @@ use crate::moves::move_obstacles::{
     MoveKind, PlacedInstance, can_go_elsewhere, choose_move, choose_target, request_elsewhere,
 };
 use crate::moves::place_faults::{DUE, FaultCause, MoveTime, PlaceFault, find_fault};
-use crate::placement::node_choice::choose_node;
+use crate::placement::grants::can_grant_slot;
+use crate::placement::node_choice::{PlacementRequest, choose_node};
 use crate::placement::surplus_claims::stop_claim;
 use crate::relations::stop_order::stop_dependants;
 
@@ -76,6 +77,8 @@ fn handle_fault<'a>(
         && !has_data(ctx, mover.service);
     let companion = (mover.slot != failing.slot).then(|| Box::new(mover.slot.clone()));
     match (way, if is_cheap { DUE } else { fault.time }) {
+        // The next pass sees whether that replica has left a node for this one.
+        (Ok(MoveKind::Stop), DUE) if has_placeable_replica(ctx, mover.service) => {}
         (Ok(kind), DUE) => begin_move(ctx, failing, mover, &fault.cause, kind),
         (Ok(_), MoveTime::After(left)) => {
             let is_restart = matches!(fault.cause, FaultCause::FailedRuns(_));
@@ -111,6 +114,15 @@ fn find_mover<'a>(ctx: &PlanContext<'a>, failing: PlacedInstance<'a>) -> Option<
         mover = PlacedInstance { slot, service: ctx.service_record(carrier)?, claim };
     }
     Some(mover)
+}
+
+/// True if a replica that has waited for a node can have one now, as when a host returns. One with data from an
+/// earlier version may wait for those instead.
+fn has_placeable_replica(ctx: &PlanContext<'_>, service: &ServiceRecord) -> bool {
+    let mut slots = ctx.open_slots().range(slot_range(&service.spec.name));
+    slots
+        .find(|slot| can_grant_slot(ctx, slot, service) && ctx.state.find_former_home(slot).is_none())
+        .is_some_and(|slot| choose_node(ctx, &PlacementRequest::anywhere(slot, &service.spec)).is_ok())
 }
 
 fn has_data(ctx: &PlanContext<'_>, service: &ServiceRecord) -> bool {

@@ -180,6 +180,23 @@ fn what_fails_again_and_again_on_one_node_is_tried_on_another() {
     assert_eq!(world.at("web/0"), "n1");
 }
 
+#[test]
+fn a_failing_instance_does_not_leave_for_the_node_that_a_waiting_replica_takes() {
+    let mut world = newest(&["n1", "n2"]);
+    world.ask(Command::Cordon { node: node("n2"), on: true });
+    world.deploy("name: web\nreplicas: 2\nplacement: {spread: require}\n");
+    world.settle();
+    for run in 0..5 {
+        world.instance_on("n1", "web/0", ends(3, run, u64::from(run) * 5));
+        world.settle();
+    }
+    let token = world.claim("web/0").token;
+    world.ask(Command::Cordon { node: node("n2"), on: false });
+    world.settle();
+    assert_eq!(world.at("web/1"), "n2");
+    assert_eq!(world.claim("web/0").token, token);
+}
+
 fn first_new_instance(world: &World) -> (NodeId, String) {
     let new = (0..3).map(|ordinal| format!("web/{ordinal}")).find(|slot| world.claim(slot).version.0 == 2);
     let slot = new.unwrap();
