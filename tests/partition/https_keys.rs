@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::partition::authority::OUTSIDE;
 use crate::partition::https::{deploy_text, print_front};
-use crate::partition::https_visitors::{VISITED, ask, await_answer, read_page};
+use crate::partition::https_visitors::{VISITED, ask, await_answer, read_last_page, read_page};
 use crate::partition::lab::address;
 use crate::partition::rig::Cluster;
 
@@ -95,7 +95,14 @@ fn check_trusted_proxy(cluster: &Cluster) {
     let trusted = format!("{outside},198.51.100.0/24");
     deploy_text(cluster, &print_front(cluster, &["--certificate", "own", "--trusted-proxy", &trusted]));
     await_some("the front believes the proxy", || {
-        let page = read_page(cluster, &request);
+        // The first trusted proxy makes Caddy reload, which may reset a connection. Curl's codes are for a reset during the
+        // handshake and after it.
+        let answer = ask(cluster, VISITED, &request);
+        if ["000 exit 35", "000 exit 56"].contains(&answer.as_str()) {
+            return Err(answer);
+        }
+        assert_eq!(answer, "200");
+        let page = read_last_page(cluster);
         let is_believed = page["X-Real-IP"] == "192.0.2.2" && page["X-Forwarded-For"] == "192.0.2.2";
         if is_believed { Ok(()) } else { Err(page.to_string()) }
     });

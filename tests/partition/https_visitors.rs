@@ -69,6 +69,10 @@ pub(super) fn await_answer(cluster: &Cluster, at: usize, arguments: &str, wanted
 #[track_caller]
 pub(super) fn read_page(cluster: &Cluster, arguments: &str) -> Value {
     assert_eq!(ask(cluster, VISITED, arguments), "200", "{arguments}");
+    read_last_page(cluster)
+}
+
+pub(super) fn read_last_page(cluster: &Cluster) -> Value {
     serde_json::from_slice(&fs::read(cluster.dir.path().join("page")).unwrap()).unwrap()
 }
 

@@ -92,7 +92,10 @@ impl DrawnWriter {
                 fallocate(&file, FallocateFlags::COLLAPSE_RANGE, places[0], whole_count).unwrap();
             }
             34 if name != STEADY && is_inside => {
-                fallocate(&file, FallocateFlags::INSERT_RANGE, places[0], whole_count).unwrap();
+                // A collapse of the same length would give the rest of the file its old sectors back. If that happens
+                // during a read, the comparison rightly refuses the copy.
+                fallocate(&file, FallocateFlags::INSERT_RANGE, places[0], whole_count + 64 * SECTION)
+                    .unwrap();
             }
             35 if name != STEADY && second != STEADY => {
                 fs::rename(self.folder.join(name), self.folder.join(second)).unwrap();
