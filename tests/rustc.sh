@@ -2,7 +2,7 @@
 # Cargo's RUSTC_WRAPPER for the test scripts. It sets the options that a profile cannot set for single targets. Cargo
 # does not track them, so a target that plain `cargo` has already compiled is used as it is.
 
-# Huge pages save the compiler a sixth of its time on a virtual machine. Only the compiler's allocator is to read this.
+# Huge pages make the compiler faster on a virtual machine. Only the compiler's allocator is to read this.
 export MALLOC_CONF="${MALLOC_CONF-thp:always,metadata_thp:always}"
 case " $* " in
   # These tests stay optimised, because they compute for minutes or have to keep Raft's heartbeats.
