@@ -20,6 +20,7 @@ mod database_versions;
 mod downloading;
 mod drafts;
 mod early_download;
+mod exclusive_lock;
 mod gathering;
 mod last_backup;
 mod moments;
@@ -51,6 +52,7 @@ mod work_folder;
 
 pub use clone_data::{fetch_clone_data, lacks_clone_data};
 pub use database_tools::DatabaseTools;
+pub use exclusive_lock::end_removals;
 pub use node::{BackupNode, FreezeWitness};
 pub use own_folders_swap::swap_own_folders;
 pub use rehearsal::{rehearse_first_start, rehearse_restore};

@@ -135,7 +135,7 @@ impl Restic<'_> {
         }
         let mut arguments = vec!["forget", "--quiet", "--cleanup-cache"];
         arguments.extend(snapshots.iter().map(String::as_str));
-        let output = require_success(self.run_locking(&arguments, &self.cache, transfer_time(bytes))?)?;
+        let output = require_success(self.run_exclusively(&arguments, transfer_time(bytes))?)?;
         let left = self.list_stored()?.context("the repository is gone")?;
         ensure!(!snapshots.iter().any(|id| left.contains(id)), "{}", explain_failure(&output));
         Ok(())
@@ -144,6 +144,6 @@ impl Restic<'_> {
     fn prune(&self, most_rewritten: Option<&str>, bytes: u64) -> anyhow::Result<()> {
         let mut arguments = vec!["prune", "--quiet"];
         arguments.extend(most_rewritten.into_iter().flat_map(|size| ["--max-repack-size", size]));
-        require_success(self.run_locking(&arguments, &self.cache, transfer_time(bytes))?).map(drop)
+        require_success(self.run_exclusively(&arguments, transfer_time(bytes))?).map(drop)
     }
 }

@@ -153,7 +153,7 @@ impl Node {
     /// Returns the data directory, which stays locked until it is dropped. If the disk cannot be written, it stays
     /// locked until the process ends.
     pub fn shutdown(mut self) -> Option<DataDir> {
-        self.context.wakeups.stopping.send_replace(true);
+        quorate_backups::end_removals(|| _ = self.context.wakeups.stopping.send_replace(true));
         if self.context.disks.own().is_some_and(|trouble| trouble.is_unwritable()) {
             // Closing the log would wait for the disk. The process is about to exit, which closes everything.
             std::mem::forget(self);

@@ -4,6 +4,7 @@
 mod busy_files;
 pub mod containers;
 mod in_place;
+mod locks;
 mod long;
 mod own_folders;
 mod owned_database;
