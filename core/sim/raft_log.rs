@@ -111,7 +111,9 @@ impl SimLog {
     /// True if `me` may campaign: it is a voter in the newest membership, or in the newest one known to be committed.
     /// Until the change that removes a voter is committed, that voter's log may be needed to complete the change.
     pub(super) fn may_campaign(&self, me: RaftId, commit: u64) -> bool {
-        let committed = self.memberships.iter().rev().find(|(index, _)| *index <= commit);
+        // A restart forgets the commit index. A change begins only once the one before it is committed, so the log tells.
+        let mut newest_first = self.memberships.iter().rev();
+        let committed = newest_first.next().filter(|(index, _)| *index <= commit).or(newest_first.next());
         self.newest_membership().is_voter(me) || committed.is_some_and(|(_, members)| members.is_voter(me))
     }
 

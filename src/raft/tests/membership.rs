@@ -1,6 +1,7 @@
 //! Leadership and membership, changed on request.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 
 use quorate_raft::{ChangeError, NotLeading, RaftRole};
 
@@ -93,6 +94,36 @@ fn an_exchange_of_voters_that_its_leader_left_half_done_is_ended_by_the_next_one
     cluster.runtime.block_on(handle.change_voters(all.clone())).unwrap();
     let ended = cluster.nodes[&leader].status().members;
     assert!(!ended.is_changing() && ended.deciding_voters() == &all, "{ended:?}");
+}
+
+/// A leader sends an entry before it has synced it. After a loss of power, it then needs a vote that the other node
+/// refuses for its longer log. So that node has to campaign, although its own log no longer names it as a voter.
+#[test]
+fn two_nodes_find_a_leader_after_the_first_has_lost_the_entry_that_took_the_other_vote() {
+    let mut cluster = Cluster::of(2);
+    assert_eq!(cluster.write("before"), 1);
+    let earlier = tempfile::tempdir().unwrap();
+    let mut copy = Command::new("cp");
+    assert!(
+        copy.arg("-aT").arg(cluster.nodes[&1].dir.path()).arg(earlier.path()).status().unwrap().success()
+    );
+
+    let handle = cluster.nodes[&1].handle();
+    cluster.runtime.block_on(handle.change_voters(BTreeSet::from([1]))).unwrap();
+    cluster.wait("the second node has lost its vote", |cluster| {
+        (cluster.nodes[&2].status().role == RaftRole::Learner).then_some(())
+    });
+    (1..=2).rev().for_each(|id| cluster.kill(id));
+    cluster.nodes.get_mut(&1).unwrap().dir = earlier;
+
+    cluster.start(1);
+    let voters = cluster.wait("the first node has read its log", |cluster| {
+        Some(cluster.nodes[&1].status().members.voters.len()).filter(|count| *count > 0)
+    });
+    assert_eq!(voters, 2);
+    cluster.start(2);
+    assert_eq!(cluster.write("after"), 2);
+    (1..=2).for_each(|id| cluster.has_applied(id, &["before".to_owned(), "after".to_owned()]));
 }
 
 #[test]
