@@ -59,7 +59,7 @@ fn find_joint_row(state: &State, node: &NodeId, service: &ServiceRecord, slot: &
         // The others fail over without these.
         let is_left_behind = other.spec.has_primary()
             || other.spec.is_on_every_node()
-            || other.wanted_count() == 0
+            || is_stopped_with_host(state, other)
             || state.finished_run(&its_slot).is_some();
         if is_left_behind { row.min(STOPS_AT_ONCE) } else { row }
     });
@@ -103,6 +103,11 @@ fn look_up_row(
     } else {
         PatienceRule::CannotStartElsewhere
     }
+}
+
+/// True if the service is stopped, or cannot run because one that it runs with is stopped.
+fn is_stopped_with_host(state: &State, service: &ServiceRecord) -> bool {
+    std::iter::successors(Some(service), |it| find_host(state, it)).any(|it| it.wanted_count() == 0)
 }
 
 /// The first of the services that are treated as one with this service.
