@@ -280,6 +280,10 @@ impl EntryApplier<'_> {
         if record.restored.is_some() && !accepts_loss && self.state.level >= FeatureLevel::V0_9 {
             return Err(describe_outdated(name));
         }
+        // An accepted loss is meant for the data that the member is about to get, so it must not be used up before.
+        if self.state.is_going_back(slot, claim) && self.state.level >= FeatureLevel::V0_14 {
+            return Err(describe_outdated(name));
+        }
         let node = claim.node.clone();
         let spec = self.require_service(name)?.spec_of(claim.version);
         let address = find_address(self.state, spec, &node, self.state.ports_of(slot, *token));

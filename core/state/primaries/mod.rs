@@ -49,14 +49,17 @@ impl State {
         claim.token.epoch < self.recovery_epoch() || claim.since != claim.token.revision
     }
 
+    /// True if the member is about to go back to an older copy, and would forget whatever it confirmed meanwhile.
+    pub(crate) fn is_going_back(&self, slot: &SlotId, claim: &Claim) -> bool {
+        let choice = self.data.get(slot).and_then(|data| data.choice.as_ref());
+        choice.is_some_and(|choice| choice.copy.is_some() && claim.token <= choice.token)
+    }
+
     /// What this run of a member has to do. Replicas follow only once the promotion is complete, so a primary whose
     /// promotion fails has had no write confirmed.
     pub fn find_duty(&self, slot: &SlotId, claim: &Claim, restart: u32) -> Option<MemberDuty> {
         let record = self.primaries.get(&slot.service)?;
-        // A member that is about to go back to an older copy would forget whatever it confirmed meanwhile.
-        let choice = self.data.get(slot).and_then(|data| data.choice.as_ref());
-        let is_going_back = choice.is_some_and(|choice| choice.copy.is_some() && claim.token <= choice.token);
-        if claim.stop.is_some() || is_going_back || self.predates_recovery(claim) {
+        if claim.stop.is_some() || self.is_going_back(slot, claim) || self.predates_recovery(claim) {
             return None;
         }
         // After a restore, nobody may offer the earlier data in an election, or copy them from the earlier primary.
