@@ -37,7 +37,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::context::NodeContext;
 use crate::effects::{fencing, instance_logs};
-use crate::leader::{lease_server, proposals, sessions, transfer};
+use crate::leader::{attestation, lease_server, proposals, sessions, transfer};
 use crate::peers::protocol::{FromLeader, PeerRefusal, ToLeader, decode_message, encode_message};
 use crate::recovery::{enter_epoch, fence_without_quorum};
 use crate::reporting::{
@@ -100,6 +100,9 @@ impl NodeApi for NodeHandle {
     fn submit(&self, proposal: Proposal, within: Duration) -> BoxFuture<'_, Result<Answer, SubmitError>> {
         async move {
             self.await_founding(within).await?;
+            if let Command::AttestDead { node, .. } = &proposal.command {
+                return attestation::submit_attestation(&self.0, node, &proposal, within).await;
+            }
             let proposed_at = proposal.proposed_at;
             let outcome = quotas::submit_within_quotas(&self.0, vec![proposal], within).await.pop();
             let answer = outcome.unwrap_or(Err(SubmitError::Stopping))?;

@@ -60,6 +60,27 @@ fn an_exclusive_service_of_a_lost_node_waits_for_evidence_and_starts_on_an_attes
 }
 
 #[test]
+fn a_dead_node_can_be_attested_as_soon_as_it_is_lost() {
+    let mut cluster = Cluster::formed(3);
+    cluster.done(0, &["settings", "set", "heartbeat.timeout=9s", "heartbeat.interval=3s"]);
+    let leader = await_some("a node leads", || cluster.leader(0));
+    let dead = (leader + 1) % 3;
+    // It answers probes for these two seconds after its last heartbeat.
+    await_some("its last heartbeat is two seconds old", || {
+        let row = cluster.node(leader, dead)?;
+        if row["heard_ms"].as_u64() >= Some(2_000) { Ok(()) } else { Err(row.to_string()) }
+    });
+    cluster.kill(dead);
+    await_some("it is lost", || {
+        let row = cluster.node(leader, dead)?;
+        if row["state"] == "lost" { Ok(()) } else { Err(row.to_string()) }
+    });
+    cluster
+        .json(leader, &["attest", &cluster.members[dead].name, "--dead", "--reason", "it was killed"])
+        .unwrap();
+}
+
+#[test]
 fn a_frozen_node_loses_its_lease_and_its_guard_stops_what_runs_there() {
     let cluster = Cluster::formed(3);
     let record_of = cluster.dir.path().join("solo.jsonl");

@@ -1,5 +1,6 @@
 //! Requests from a node to the leader, and the leader's handling of them: leases, proposals and reads.
 
+pub(super) mod attestation;
 pub(super) mod clones;
 pub(super) mod host_watch;
 pub(super) mod lease_client;
