@@ -14,6 +14,7 @@ mod fixed_ports;
 mod follow;
 mod fronts;
 mod incidents;
+mod late_outages;
 mod morning;
 mod other_releases;
 mod past_incidents;

@@ -97,7 +97,7 @@ impl WatchingNode {
         Arc::make_mut(&mut self.view.nodes[&id("n2")]).state = state;
     }
 
-    fn set_cut_off(&mut self, is_cut_off: bool) {
+    pub fn set_cut_off(&mut self, is_cut_off: bool) {
         self.view.standing.quorum = !is_cut_off;
         self.view.standing.others_may_decide = is_cut_off;
         if is_cut_off {

@@ -21,5 +21,6 @@ pub use consequences::{LostWrites, RecordedChange};
 pub use fold::{fold_incidents, list_recording_nodes};
 pub use record::TroubleRecord;
 pub use report::{AffectedSubject, IncidentList, IncidentReport, ServiceAvailability};
+pub(crate) use visits::list_ended_outages;
 
 pub use super::spans::TimeSpan;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::episode::{CauseDetail, Episode};
 use crate::model::cluster::ClusterView;
+use crate::model::traffic::TrafficView;
 use crate::trouble::problem::ProblemKind;
 use crate::trouble::spans::{TimeSpan, subtract_spans, unite_spans};
 
@@ -177,6 +178,18 @@ pub(super) fn judge_visits(
         subtract_spans(&unite_spans(failing.chain(list_interruptions(&answered, &evidence))), &answered);
     outages.retain(|span| span.length() >= SHORTEST_OUTAGE);
     VisitVerdict { served: subtract_spans(&answered, &outages), outages }
+}
+
+/// Lists the outages that the fronts' current reports prove by themselves, and after which a visitor has been answered.
+pub(crate) fn list_ended_outages(service: &ServiceName, traffic: &TrafficView) -> Vec<TimeSpan> {
+    let reported =
+        traffic.hosts.iter().flat_map(|(host, its)| its.streaks.iter().map(|it| (host.clone(), *it)));
+    let streaks = Vec::from_iter(reported);
+    let last_answer = streaks.iter().filter(|(_, it)| it.failed == 0).map(|(_, it)| it.until).max();
+    let record = VisitRecord { streaks: [(service.clone(), streaks)].into(), ..VisitRecord::default() };
+    let mut outages = judge_visits(&[&record], service, WallMs(0), &[]).outages;
+    outages.retain(|outage| Some(outage.until) <= last_answer);
+    outages
 }
 
 /// True if a planned pause lies between two answers, and no request failed or was abandoned in it.

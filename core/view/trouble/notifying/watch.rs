@@ -15,6 +15,7 @@ use super::findings::{TopicFinding, find_end, list_findings, outage_topic, quoru
 use super::flapping::FallMemory;
 use crate::model::cluster::{ClusterView, NodeView};
 use crate::trouble::alerts::find_silence;
+use crate::trouble::incidents::{TimeSpan, list_ended_outages};
 use crate::trouble::problem::ProblemSubject;
 use crate::trouble::serving::{is_serving, list_instances};
 
@@ -109,6 +110,15 @@ pub(crate) struct TopicWatch {
     led_return: Option<bool>,
     /// The sight before the last blackout, and the time since its end.
     blackout: Option<(LastClusterSight, Millis)>,
+    blind_time: Option<BlindTime>,
+}
+
+/// The last time in which this node could not see the cluster.
+#[derive(Debug, Clone)]
+struct BlindTime {
+    span: TimeSpan,
+    /// The services whose outage in that time has a spell already.
+    counted: BTreeSet<ServiceName>,
 }
 
 impl TopicWatch {
@@ -148,6 +158,7 @@ impl TopicWatch {
             self.note_return(view, before);
         }
         self.add_late_evidence(view);
+        self.add_unseen_outages(view);
         self.led_return = None;
     }
 
@@ -250,6 +261,12 @@ impl TopicWatch {
             spell.is_settled = true;
         }
         let Some(before) = before.filter(|before| before.cluster == view.cluster.id) else { return };
+        let span = TimeSpan { from: before.at, until: view.at };
+        match &mut self.blind_time {
+            // A second election may follow the return, before the fronts have reported.
+            Some(last) if last.span.is_near(span, self.after) => last.span.until = span.until,
+            last => *last = Some(BlindTime { span, counted: BTreeSet::new() }),
+        }
         let margin = if has_led { LONGEST_SHUTDOWN } else { Millis(self.after.0 / 6) };
         let unwatched = (before.at + margin)..(view.at - self.moment());
         if view.events.iter().any(|event| unwatched.contains(&event.at)) {
@@ -306,6 +323,39 @@ impl TopicWatch {
                 spell.present = spell.present.max(view.at.duration_since(spell.since));
                 spell.spans_blackout = true;
             }
+        }
+    }
+
+    /// Counts the outages that only the fronts have seen, because they ended before their reports reached this node.
+    fn add_unseen_outages(&mut self, view: &ClusterView) {
+        // The ledger keeps what was told for at least this long after its end. An older outage could be told twice.
+        let remembered = self.after - self.moment();
+        let Some(blind) = &mut self.blind_time else { return };
+        if view.at.duration_since(blind.span.until) >= self.after + remembered {
+            return;
+        }
+        let is_blackout = self.blackout.as_ref().is_some_and(|(before, _)| before.at >= blind.span.from);
+        for name in self.started.iter().flatten() {
+            let traffic = view.services.get(name).and_then(|service| service.traffic.as_deref());
+            let Some(traffic) = traffic.filter(|_| !blind.counted.contains(name)) else { continue };
+            let is_unseen = |outage: &TimeSpan| {
+                // No recovery is announced during a blackout.
+                let end = if is_blackout { outage.until.max(blind.span.until) } else { outage.until };
+                outage.overlaps(blind.span)
+                    && outage.length() >= self.after
+                    && view.at.duration_since(end) < remembered
+            };
+            let Some(outage) = list_ended_outages(name, traffic).into_iter().rfind(is_unseen) else {
+                continue;
+            };
+            blind.counted.insert(name.clone());
+            let spell =
+                self.spells.entry(outage_topic(name)).or_insert_with(|| begin_unseen_spell(outage.until));
+            spell.since = spell.since.min(outage.from);
+            spell.until = spell.until.max(outage.until);
+            spell.present = spell.present.max(outage.length());
+            spell.spans_blackout |= is_blackout;
+            spell.finding.has_failed_visitors = true;
         }
     }
 
