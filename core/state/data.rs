@@ -311,14 +311,17 @@ impl State {
         let is_out_of_reach = |home: &DataHome| {
             self.nodes.get(&home.node).is_none_or(|record| record.is_lost() || record.disk != home.disk)
         };
-        // A standby copy is put aside under the token just below its generation. The disk with the displaced data may have
-        // failed without anybody knowing yet.
-        let may_be_last_copy = |home: &DataHome| mark.generation == home.generation.preceding();
+        // A standby copy is put aside under the token just below its generation, unless a move that was then called off
+        // has installed it. The disk with the displaced data may have failed without anybody knowing yet.
+        let may_be_last_copy = |generation: Token| {
+            mark.generation == generation.preceding()
+                || (mark.base == Some(generation) && mark.generation <= data.abandoned)
+        };
         // Displaced data on a disk that was replaced will not return, so any older copy may be the newest that is left.
         let is_gone = |home: &DataHome| self.nodes.get(&home.node).is_some_and(|it| it.disk != home.disk);
         is_chosen
-            || data.displaced.iter().any(|it| may_be_last_copy(&it.home) || is_gone(&it.home))
-            || self.list_unsettled_reverts(slot).iter().any(|it| mark.generation == it.preceding())
+            || data.displaced.iter().any(|it| may_be_last_copy(it.home.generation) || is_gone(&it.home))
+            || self.list_unsettled_reverts(slot).into_iter().any(may_be_last_copy)
             || is_unrecorded
             || self.copy_count(slot).is_reverted
             || data.pending.is_some()

@@ -129,6 +129,33 @@ fn an_operator_takes_an_older_copy_and_later_returns_to_the_displaced_data() {
 }
 
 #[test]
+fn the_copy_of_a_failed_move_is_kept_with_the_data_that_were_left_behind() {
+    let mut world = world_with(DB);
+    let (db, newest) = (slot("db/0"), generation(&world));
+    world.ask(Command::Migrate { slot: db.clone(), to: Some(node("n3")), parent: None });
+    let prepared = (0..50).find_map(|_| {
+        world.obey();
+        world.step();
+        data(&world).pending.as_ref().map(|pending| pending.generation)
+    });
+    let copy = DataMark { generation: prepared.unwrap(), base: Some(newest) };
+    world.kill("n3");
+    world.lose("n2");
+    world.settle();
+    assert_eq!(generation(&world), newest, "the move has not confirmed its copy");
+    decide(&mut world, DataChange::StartEmpty);
+    assert_eq!(data(&world).displaced[0].home.generation, newest);
+    assert!(world.state.must_keep_data(&node("n3"), &db, copy));
+    let continued = DataMark { generation: generation(&world), ..copy };
+    assert!(
+        !world.state.must_keep_data(&node("n3"), &db, continued),
+        "a folder that was in use is no such copy"
+    );
+    decide(&mut world, DataChange::KeepCurrent);
+    assert!(!world.state.must_keep_data(&node("n3"), &db, copy));
+}
+
+#[test]
 fn a_service_that_may_lose_all_fails_over_and_is_marked_until_that_is_settled() {
     let mut world = world_with(&DB.replace("dir: data", "dir: data, max_loss: all"));
     world.lose("n2");
