@@ -1,15 +1,17 @@
 //! Checks that no node erases the last copy of a slot's newest writes, nor data that a slot has left behind, before an
 //! operator has given them up.
 
-use quorate_model::ids::SlotId;
+use quorate_model::ids::{SlotId, Token};
 
 use crate::ground_truth::CheckResult;
 use crate::host::SimHost;
+use crate::host::copy_records::CopyTruth;
 use crate::host::folders::{SimFolder, Writes};
 use crate::invariants::data_history::DataHistory;
 
 pub(super) fn check_erasure(
     history: &DataHistory,
+    truth: &CopyTruth,
     host: &SimHost,
     slot: &SlotId,
     erased: SimFolder,
@@ -39,6 +41,13 @@ pub(super) fn check_erasure(
     }
     // If a folder was reverted as its instance ended, the history has an earlier last write than the standby copies.
     if copies.iter().any(|copy| copy.writer == erased.writes.writer && copy.last > erased.writes.last) {
+        return Ok(());
+    }
+    // No node can notice a revert once the file has dropped the standby copies, and with them their count.
+    let is_copy_of_reverted = |(reverted, generation): &(SlotId, Token)| {
+        reverted == slot && erased.mark.generation == generation.preceding()
+    };
+    if truth.given_up_counts.contains(slot) && truth.reverted.keys().any(is_copy_of_reverted) {
         return Ok(());
     }
     let Some(history) = history.slots.get(slot) else { return Ok(()) };

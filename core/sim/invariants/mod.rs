@@ -169,7 +169,14 @@ impl InvariantCheckers {
                 self.name_breach(Invariant::CriticalKeepsRunningOnANodeThatIsCutOff, judged)?;
             }
             TrueEvent::FolderErased { host, slot, folder } => {
-                let kept = kept_data::check_erasure(&self.data, &hosts[*host], slot, *folder, hosts);
+                let kept = kept_data::check_erasure(
+                    &self.data,
+                    &ctx.copy_truth,
+                    &hosts[*host],
+                    slot,
+                    *folder,
+                    hosts,
+                );
                 self.name_breach(Invariant::NoNewestDataAreErased, kept)?;
                 let told = copy_trust::check_erasure(&ctx.copy_truth, slot, folder.writes, hosts);
                 self.name_breach(Invariant::NoNewestDataAreErased, told)?;
