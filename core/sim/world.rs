@@ -444,6 +444,9 @@ impl SimWorld {
         ctx.healed = true;
         // An operator on call delays the heal.
         self.end_us += ctx.now_us.saturating_sub(self.heal_us);
+        // A stop signal that a hung engine has lost is not repeated, so that fault lasts until the grace period is over.
+        self.end_us +=
+            self.hosts.iter().map(|host| host.measure_open_grace(ctx.now_us).0).max().unwrap_or(0) * 1_000;
         self.repair_hosts();
         self.ctx.schedule_after(2_000_000, SimEvent::LiftRestrictions);
         self.ctx.schedule_after(3_000_000, SimEvent::CheckSettled);

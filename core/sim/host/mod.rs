@@ -192,6 +192,12 @@ impl SimHost {
         BootMs(5_000 + u64::try_from(own).unwrap_or(0))
     }
 
+    /// How long the guard may still wait for an instance that it has asked to stop.
+    pub(super) fn measure_open_grace(&self, now_us: u64) -> Millis {
+        let last_kill = self.guard_state.registry.values().filter_map(|run| Some(run.kill_at?.0)).max();
+        last_kill.filter(|_| self.powered_on).map_or(Millis(0), |at| at.duration_since(self.clock_at(now_us)))
+    }
+
     pub(super) fn wall_clock_at(&self, now_us: u64) -> WallMs {
         WallMs(true_wall_clock(now_us).0.saturating_add_signed(self.wall_offset_ms))
     }
