@@ -444,6 +444,15 @@ fn next_node_step(
                 leave = Act::Leave(id.clone())
             )),
         }),
+        NodeState::Lost if ctx.state.doubts_reboots(id) => Some(NextStepView {
+            what: format!("{id} rejoins"),
+            when_ms: None,
+            condition: Some(advise!(
+                "it answers again without having rebooted, or if only the right one of its two hosts runs and you say \
+                 so: {attest}",
+                attest = Act::Attest(id.clone())
+            )),
+        }),
         NodeState::Lost | NodeState::Fenced => {
             step(format!("{id} rejoins"), None, Some("it answers again".to_owned()))
         }
