@@ -31,7 +31,7 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use crate::BackupNode;
 use crate::catalog::{BackupCatalog, FolderSize, name_end_tag, name_late_end_tag};
 use crate::restic::{Restic, SHORT_CALL, format_snapshot_time, require_success, transfer_time};
-use crate::restic_run::{ResticCaller, explain_failure, run_watched};
+use crate::restic_run::{ResticCaller, explain_failure, is_locked_out, run_watched};
 
 /// The one file is in no folder, because restic 0.18.0 fails on a `--stdin-filename` that has one.
 const ENTRIES: u64 = 1;
@@ -205,7 +205,7 @@ fn store_stream(
     restic.mark_upload();
     let output = run_watched(command, transfer_time(bytes), caller, &mut Vec::clear, |_| false)?;
     // A node that died has left its lock. The stream cannot be rewound, so the caller has to begin a new one.
-    if !output.status.success() && output.stderr.contains("already locked") {
+    if is_locked_out(&output) {
         restic.run(&["unlock"], &restic.cache, SHORT_CALL)?;
         return Err(LockedRepository(explain_failure(&output)).into());
     }

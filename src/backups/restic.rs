@@ -29,7 +29,9 @@ use serde::de::IgnoredAny;
 use crate::BackupNode;
 use crate::background::BACKGROUND_NICENESS;
 use crate::catalog::{BackupCatalog, BackupMaker, CatalogEntry};
-use crate::restic_run::{ResticCaller, ResticFailure, TimeLimits, explain_failure, run_watched};
+use crate::restic_run::{
+    ResticCaller, ResticFailure, TimeLimits, explain_failure, is_locked_out, run_watched,
+};
 use crate::work_folder::{CACHE, FOLDERS, STATE, open_work_root, work_root};
 
 /// What it gets from the node's own environment.
@@ -390,7 +392,7 @@ impl<'a> Restic<'a> {
             run_watched(command, limit, self.caller, &mut limit_output, |_| false)
         };
         let output = run()?;
-        if output.status.success() || !output.stderr.contains("already locked") {
+        if !is_locked_out(&output) {
             return Ok(output);
         }
         if !self.run(&["unlock"], folder, SHORT_CALL)?.status.success() {

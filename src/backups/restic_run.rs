@@ -255,6 +255,11 @@ fn shorten(text: &str) -> String {
     clean_line(text).chars().take(MAX_REASON_CHARS).collect()
 }
 
+/// True if restic has failed for a lock of another process.
+pub(crate) fn is_locked_out(output: &ProgramOutput) -> bool {
+    !output.status.success() && output.stderr.contains("already locked")
+}
+
 /// restic's own words: its first complaint, which often has the cause, and its verdict.
 pub(crate) fn explain_failure(output: &ProgramOutput) -> String {
     let (of_ssh, own): (Vec<&str>, Vec<&str>) =
@@ -270,7 +275,13 @@ pub(crate) fn explain_failure(output: &ProgramOutput) -> String {
         Some(verdict) => format!("{verdict} ({first})"),
         None => first,
     };
-    format!("restic: {}", shorten(&text))
+    // The node runs `restic unlock` whenever it meets a lock, which removes another host's only at that age.
+    let outlook = if is_locked_out(output) {
+        "; if that host has died, its lock is removed after 30 minutes"
+    } else {
+        ""
+    };
+    format!("restic: {}{outlook}", shorten(&text))
 }
 
 #[cfg(test)]
@@ -318,6 +329,17 @@ mod tests {
         ));
         assert!(!is_full("Fatal: write /q/cache/restic-temp-pack-1: no space left on device"));
         assert!(!is_full("Fatal: Access Denied"));
+    }
+
+    #[test]
+    fn the_failure_for_a_lock_says_when_the_lock_of_a_dead_host_ends() {
+        let complaint = "unable to create lock in backend: repository is already locked by PID 7 on n2";
+        let stderr = format!("{complaint}\nstorage ID 2d16956c\n");
+        let status = std::os::unix::process::ExitStatusExt::from_raw(1 << 8);
+        assert_eq!(
+            explain_failure(&ProgramOutput { status, stdout: String::new(), stderr }),
+            format!("restic: {complaint}; if that host has died, its lock is removed after 30 minutes")
+        );
     }
 
     #[test]
