@@ -580,22 +580,3 @@ fn the_view_has_the_field_names_that_scripts_rely_on() {
     let why = serde_json::to_value(&*explain_subject(&view, "db").unwrap()).unwrap();
     assert_eq!(why["subject"], "service db");
 }
-
-#[test]
-fn a_node_that_makes_something_else_of_the_log_is_an_alarm() {
-    let mut s = three_with_services();
-    let reason = WaitReason::Diverged(id("n2"), Revision(40));
-    let detail = reason.to_string();
-    s.waits(Subject::Node(id("n2")), WaitCause::Operator(reason), None);
-    let verdict = s.view(None).verdict;
-    assert!(verdict.level == Severity::Critical && verdict.sentence.contains(&detail), "{verdict:?}");
-}
-
-#[test]
-fn two_nodes_are_told_that_they_survive_no_loss() {
-    let mut s = Scene::new(&["n1", "n2"]);
-    s.observed.raft.voters = vec![RaftId(1)];
-    let view = s.view(None);
-    assert_eq!(view.verdict.level, Severity::Warning);
-    assert!(view.verdict.sentence.contains("n1 and n2 cannot survive a loss"), "{}", view.verdict.sentence);
-}

@@ -81,3 +81,22 @@ fn a_host_without_names_is_a_problem_only_beside_one_that_has_them() {
         [ProblemKind::BrokenNames]
     );
 }
+
+#[test]
+fn a_node_that_makes_something_else_of_the_log_is_an_alarm() {
+    let mut s = three_with_services();
+    let reason = WaitReason::Diverged(id("n2"), Revision(40));
+    let detail = reason.to_string();
+    s.waits(Subject::Node(id("n2")), WaitCause::Operator(reason), None);
+    let verdict = s.view(None).verdict;
+    assert!(verdict.level == Severity::Critical && verdict.sentence.contains(&detail), "{verdict:?}");
+}
+
+#[test]
+fn two_nodes_are_told_that_they_survive_no_loss() {
+    let mut s = Scene::new(&["n1", "n2"]);
+    s.observed.raft.voters = vec![RaftId(1)];
+    let view = s.view(None);
+    assert_eq!(view.verdict.level, Severity::Warning);
+    assert!(view.verdict.sentence.contains("n1 and n2 cannot survive a loss"), "{}", view.verdict.sentence);
+}
