@@ -83,3 +83,18 @@ fn an_outage_that_was_told_is_not_told_again_for_the_reports_of_the_fronts() {
     assert_eq!(node.watch(300), [Resolved]);
     assert_eq!(node.last_news(), ["", "web"]);
 }
+
+#[test]
+fn the_failures_of_a_service_that_was_stopped_on_purpose_are_no_outage() {
+    let mut node = WatchingNode::new();
+    node.service("web").stopped = true;
+    node.watch(100);
+    node.set_cut_off(true);
+    assert_eq!(node.watch(60), [Firing]);
+    node.set_cut_off(false);
+    node.watch(4);
+    node.service("web").stopped = false;
+    report_streaks(&mut node, "n2", &[(164, 1, 100), (1, 0, 0)]);
+    assert_eq!(node.watch(300), [Resolved]);
+    assert_eq!(node.last_news(), ["", ""]);
+}

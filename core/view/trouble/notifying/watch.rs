@@ -117,8 +117,8 @@ pub(crate) struct TopicWatch {
 #[derive(Debug, Clone)]
 struct BlindTime {
     span: TimeSpan,
-    /// The services whose outage in that time has a spell already.
-    counted: BTreeSet<ServiceName>,
+    /// The services that were meant to serve in that time, until an outage of theirs has been counted.
+    uncounted: BTreeSet<ServiceName>,
 }
 
 impl TopicWatch {
@@ -265,7 +265,7 @@ impl TopicWatch {
         match &mut self.blind_time {
             // A second election may follow the return, before the fronts have reported.
             Some(last) if last.span.is_near(span, self.after) => last.span.until = span.until,
-            last => *last = Some(BlindTime { span, counted: BTreeSet::new() }),
+            last => *last = Some(BlindTime { span, uncounted: self.started.clone().unwrap_or_default() }),
         }
         let margin = if has_led { LONGEST_SHUTDOWN } else { Millis(self.after.0 / 6) };
         let unwatched = (before.at + margin)..(view.at - self.moment());
@@ -337,7 +337,7 @@ impl TopicWatch {
         let is_blackout = self.blackout.as_ref().is_some_and(|(before, _)| before.at >= blind.span.from);
         for name in self.started.iter().flatten() {
             let traffic = view.services.get(name).and_then(|service| service.traffic.as_deref());
-            let Some(traffic) = traffic.filter(|_| !blind.counted.contains(name)) else { continue };
+            let Some(traffic) = traffic.filter(|_| blind.uncounted.contains(name)) else { continue };
             let is_unseen = |outage: &TimeSpan| {
                 // No recovery is announced during a blackout.
                 let end = if is_blackout { outage.until.max(blind.span.until) } else { outage.until };
@@ -348,7 +348,7 @@ impl TopicWatch {
             let Some(outage) = list_ended_outages(name, traffic).into_iter().rfind(is_unseen) else {
                 continue;
             };
-            blind.counted.insert(name.clone());
+            blind.uncounted.remove(name);
             let spell =
                 self.spells.entry(outage_topic(name)).or_insert_with(|| begin_unseen_spell(outage.until));
             spell.since = spell.since.min(outage.from);
