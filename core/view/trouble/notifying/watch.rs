@@ -110,12 +110,12 @@ pub(crate) struct TopicWatch {
     led_return: Option<bool>,
     /// The sight before the last blackout, and the time since its end.
     blackout: Option<(LastClusterSight, Millis)>,
-    blind_time: Option<BlindTime>,
+    unseen_time: Option<UnseenTime>,
 }
 
 /// The last time in which this node could not see the cluster.
 #[derive(Debug, Clone)]
-struct BlindTime {
+struct UnseenTime {
     span: TimeSpan,
     /// The services that were meant to serve in that time, until an outage of theirs has been counted.
     uncounted: BTreeSet<ServiceName>,
@@ -262,10 +262,10 @@ impl TopicWatch {
         }
         let Some(before) = before.filter(|before| before.cluster == view.cluster.id) else { return };
         let span = TimeSpan { from: before.at, until: view.at };
-        match &mut self.blind_time {
+        match &mut self.unseen_time {
             // A second election may follow the return, before the fronts have reported.
             Some(last) if last.span.is_near(span, self.after) => last.span.until = span.until,
-            last => *last = Some(BlindTime { span, uncounted: self.started.clone().unwrap_or_default() }),
+            last => *last = Some(UnseenTime { span, uncounted: self.started.clone().unwrap_or_default() }),
         }
         let margin = if has_led { LONGEST_SHUTDOWN } else { Millis(self.after.0 / 6) };
         let unwatched = (before.at + margin)..(view.at - self.moment());
@@ -330,25 +330,25 @@ impl TopicWatch {
     fn add_unseen_outages(&mut self, view: &ClusterView) {
         // The ledger keeps what was told for at least this long after its end. An older outage could be told twice.
         let remembered = self.after - self.moment();
-        let Some(blind) = &mut self.blind_time else { return };
-        if view.at.duration_since(blind.span.until) >= self.after + remembered {
+        let Some(unseen) = &mut self.unseen_time else { return };
+        if view.at.duration_since(unseen.span.until) >= self.after + remembered {
             return;
         }
-        let is_blackout = self.blackout.as_ref().is_some_and(|(before, _)| before.at >= blind.span.from);
+        let is_blackout = self.blackout.as_ref().is_some_and(|(before, _)| before.at >= unseen.span.from);
         for name in self.started.iter().flatten() {
             let traffic = view.services.get(name).and_then(|service| service.traffic.as_deref());
-            let Some(traffic) = traffic.filter(|_| blind.uncounted.contains(name)) else { continue };
+            let Some(traffic) = traffic.filter(|_| unseen.uncounted.contains(name)) else { continue };
             let is_unseen = |outage: &TimeSpan| {
                 // No recovery is announced during a blackout.
-                let end = if is_blackout { outage.until.max(blind.span.until) } else { outage.until };
-                outage.overlaps(blind.span)
+                let end = if is_blackout { outage.until.max(unseen.span.until) } else { outage.until };
+                outage.overlaps(unseen.span)
                     && outage.length() >= self.after
                     && view.at.duration_since(end) < remembered
             };
             let Some(outage) = list_ended_outages(name, traffic).into_iter().rfind(is_unseen) else {
                 continue;
             };
-            blind.uncounted.remove(name);
+            unseen.uncounted.remove(name);
             let spell =
                 self.spells.entry(outage_topic(name)).or_insert_with(|| begin_unseen_spell(outage.until));
             spell.since = spell.since.min(outage.from);
