@@ -17,6 +17,7 @@ use crate::host::SimHost;
 use crate::host::clones::has_rebooted_beside_clone;
 use crate::host::context::SimContext;
 use crate::host::messages::{LogHistory, ProposalOrigin, SimEvent, SimMessage};
+use crate::join::is_vote_needed;
 use crate::random::SimRandom;
 use crate::scenario::describe_request;
 use crate::sites::commands::{CommandCount, OperatorCommand};
@@ -259,6 +260,13 @@ impl SimOperator {
         if let Command::AttestDead { node, .. } = &request.proposal.command
             && ctx.host_by_name(node).is_some_and(|host| hosts[host].powered_on)
             && !is_taken_for_clone(node, hosts, ctx)
+        {
+            request.tries = MAX_TRIES;
+            return;
+        }
+        // Another host may have lost its disk since the removal was first asked for.
+        if let Command::RemoveNode { node } = &request.proposal.command
+            && is_vote_needed(node, hosts, ctx)
         {
             request.tries = MAX_TRIES;
             return;

@@ -258,6 +258,7 @@ fn worlds_that_once_broke_an_invariant_stay_clean() {
         (34_379_740_729, "standby copies that the file drops while their source is going back to a snapshot"),
         (34_379_741_244, "a clone's database whose stop signal is lost just before the faults end"),
         (34_379_741_534, "a node that loses power while its clone is in doubt"),
+        (34_379_744_760, "a removal that is repeated after another voter has lost its disk"),
         (17_179_901_231, "an older copy while the displaced data are on a replaced disk"),
         (17_179_901_009, "a node that replays an old recovery"),
         (17_179_902_979, "the end of a run that is due when a move is called off"),
