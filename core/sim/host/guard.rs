@@ -371,8 +371,9 @@ fn stop_instance(
     known.kill_at = Some((now + grace, kind));
     let ignores = host.find_process(serial).is_some_and(|process| process.ignores_stop);
     // If the engine hangs, the stop signal never reaches the process; only the kill after the grace period does.
-    let ignores = ignores || host.is_engine_hung(ctx.now_us);
-    if !ignores && grace > Millis(0) {
+    if host.is_engine_hung(ctx.now_us) {
+        host.guard_state.lost_stop_signals.insert(serial);
+    } else if !ignores && grace > Millis(0) {
         let term = ctx.service_behaviour(&slot.service).stop_ms.max(1) * 1_000;
         let after = ctx.random.draw_between(term / 2, term);
         ctx.schedule_after(after, SimEvent::EndProcess { host: host.index, serial, kind });

@@ -192,9 +192,11 @@ impl SimHost {
         BootMs(5_000 + u64::try_from(own).unwrap_or(0))
     }
 
-    /// How long the guard may still wait for an instance that it has asked to stop.
+    /// How long the guard may still wait for an instance whose stop signal was lost.
     pub(super) fn measure_open_grace(&self, now_us: u64) -> Millis {
-        let last_kill = self.guard_state.registry.values().filter_map(|run| Some(run.kill_at?.0)).max();
+        let guard = &self.guard_state;
+        let unsignalled = guard.registry.values().filter(|run| guard.lost_stop_signals.contains(&run.serial));
+        let last_kill = unsignalled.filter_map(|run| Some(run.kill_at?.0)).max();
         last_kill.filter(|_| self.powered_on).map_or(Millis(0), |at| at.duration_since(self.clock_at(now_us)))
     }
 

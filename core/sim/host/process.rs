@@ -134,6 +134,8 @@ pub(crate) struct GuardBootState {
     pub(crate) reported_lease_end: Option<BootMs>,
     /// Machines that arrived from another host and are paused, by their migration.
     pub(crate) arrived_machines: BTreeSet<OperationId>,
+    /// The serials of the processes whose stop signal a hung engine has lost.
+    pub(crate) lost_stop_signals: BTreeSet<u64>,
 }
 
 impl GuardBootState {
