@@ -238,14 +238,8 @@ fn advise_on_file(spec: &ServiceSpec, line: &str) -> Option<String> {
 }
 
 fn advise_on_port(spec: &ServiceSpec, line: &str) -> String {
-    let listen_port = spec.workload.listen_port().map(u32::from);
-    // Look for a port number in the line, skipping small numbers, which are probably error codes, times or parts of an
-    // address.
-    let mut numbers =
-        line.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse::<u32>().ok());
-    let port_in_line =
-        numbers.rfind(|number| (1_000..=65_535).contains(number) || matches!(number, 80 | 443));
-    let port = listen_port.filter(|port| line.contains(&port.to_string())).or(port_in_line).or(listen_port);
+    let (listen_port, named) = (spec.workload.listen_port(), list_named_ports(line));
+    let port = listen_port.filter(|port| named.contains(port)).or(named.last().copied()).or(listen_port);
     match port {
         Some(port) => format!(
             "port {port} is taken on its node: `ss -ltnp 'sport = :{port}'` there names who has it; end that, or take \
@@ -254,6 +248,25 @@ fn advise_on_port(spec: &ServiceSpec, line: &str) -> String {
         // The service declares no port, so the line may as well be about another host.
         None => "its output says that an address is in use; `ss -ltnp` on its node names the programs that listen there".to_owned(),
     }
+}
+
+/// The numbers that a line writes as ports. A log's prefix has others of the same size, such as the year and the pid.
+fn list_named_ports(line: &str) -> Vec<u16> {
+    let mut before = "";
+    let mut ports = Vec::new();
+    for chunk in line.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()) {
+        let text = str::from_utf8(chunk).unwrap_or_default();
+        if let Ok(number) = text.parse::<u16>() {
+            // Python writes `('0.0.0.0', 8000)`. A small number after a colon is probably part of a time.
+            let follows_host = before.ends_with(':') || before.ends_with("', ");
+            let is_usual = number >= 1_000 || matches!(number, 80 | 443);
+            if before.trim_end_matches([' ', ':', '=']).ends_with("port") || (follows_host && is_usual) {
+                ports.push(number);
+            }
+        }
+        before = text;
+    }
+    ports
 }
 
 fn advise_on_rights(spec: &ServiceSpec, line: &str) -> String {
@@ -320,6 +333,20 @@ mod tests {
             ("Error: listen EADDRINUSE: address already in use :::3000", "port 3000 is taken"),
             ("Web server failed to start. Port 8081 was already in use.", "port 8081 is taken"),
             ("nginx: [emerg] bind() to 0.0.0.0:80 failed (98: Address already in use)", "port 80 is taken"),
+            (
+                "2027-01-10 01:45:58.925 UTC [2793] LOG:  could not bind IPv4 address \"127.0.0.1\": Address already in use",
+                "port 8080 is taken",
+            ),
+            ("[2027-01-10 01:45:58 +0000] [1443] [ERROR] Address already in use", "port 8080 is taken"),
+            (
+                "[Errno 98] error while attempting to bind on address ('0.0.0.0', 8000): address already in use",
+                "port 8000 is taken",
+            ),
+            (
+                "2793:M 10 Jan 2027 01:45:58.925 # listening socket *:6379: bind: Address already in use",
+                "port 6379 is taken",
+            ),
+            ("Bind to port 22 on 0.0.0.0 failed: Address already in use.", "port 22 is taken"),
             ("/bin/sh: 1: DATABASE_URL: parameter not set", "DATABASE_URL is not set"),
             ("start.sh: line 3: TOKEN: unbound variable", "TOKEN is not set"),
             ("KeyError: 'API_KEY'", "API_KEY is not set"),
