@@ -372,19 +372,40 @@ impl<'a> ImportContext<'a> {
         }
     }
 
-    fn refuse_missing_file(&self, at: &SourceKey, path: &str) -> Option<HostFile> {
-        let Some(below) = path.strip_prefix(ARCHIVE_ROOT) else {
-            return self.fail(at, format!("{path} does not exist"), "create it, or correct the path");
-        };
-        let mut remedy = self.advise_storing_variables();
-        if below != "/.env" && path != join_path(&self.find_start_folder(), ".env") {
-            remedy = format!("commit it; if it is secret, use variables instead, and {remedy}");
+    /// Says what to do about a file that is not in the archive, perhaps because it is secret.
+    fn advise_on_uncommitted_file(&self, path: &str) -> String {
+        let storing = self.advise_storing_variables();
+        if path.strip_prefix(ARCHIVE_ROOT) == Some("/.env")
+            || path == join_path(&self.find_start_folder(), ".env")
+        {
+            return storing;
         }
-        self.fail(at, format!(".{below} is not in the archive"), &remedy)
+        format!("commit it; if it is secret, use variables instead, and {storing}")
+    }
+
+    fn refuse_missing_file(&self, at: &SourceKey, path: &str, remedy_in_archive: &str) {
+        match path.strip_prefix(ARCHIVE_ROOT) {
+            Some(below) => self.refuse(at, format!(".{below} is not in the archive"), remedy_in_archive),
+            None => self.refuse(at, format!("{path} does not exist"), "create it, or correct the path"),
+        }
     }
 
     /// Reads a file by its absolute path. A failure is refused, unless an optional file is missing.
     pub fn read_file(&self, at: &SourceKey, path: &str, is_required: bool) -> Option<HostFile> {
+        self.read_file_or(at, path, || {
+            if is_required {
+                self.refuse_missing_file(at, path, &self.advise_on_uncommitted_file(path));
+            }
+        })
+    }
+
+    /// Reads a Dockerfile by its absolute path. A failure is refused, and leaves it empty.
+    pub fn read_dockerfile(&self, at: &SourceKey, path: &str) -> Vec<u8> {
+        let refuse = || self.refuse_missing_file(at, path, "commit it, or correct the path");
+        self.read_file_or(at, path, refuse).map(|file| file.bytes).unwrap_or_default()
+    }
+
+    fn read_file_or(&self, at: &SourceKey, path: &str, if_missing: impl FnOnce()) -> Option<HostFile> {
         let Some(host) = self.host else {
             return self.fail(at, format!("{path} cannot be read here"), USE_COMMAND_LINE);
         };
@@ -392,8 +413,10 @@ impl<'a> ImportContext<'a> {
         self.count_bytes(at, BYTES_PER_FILE)?;
         match host.read_file(path, MAX_DOCUMENT_BYTES) {
             Ok(Some(file)) => self.count_bytes(at, file.bytes.len()).map(|()| file),
-            Ok(None) if !is_required => None,
-            Ok(None) => self.refuse_missing_file(at, path),
+            Ok(None) => {
+                if_missing();
+                None
+            }
             Err(why) => self.fail(at, format!("{path} cannot be read: {why}"), ""),
         }
     }

@@ -118,9 +118,7 @@ pub(super) fn request_builds<'a>(
 fn list_base_images(project: &ComposeProject<'_>, recipe: &BuildRecipe, at: &SourceKey) -> Vec<String> {
     let bytes = match &recipe.dockerfile {
         Dockerfile::Inline(text) => text.clone().into_bytes(),
-        Dockerfile::Path(path) => {
-            project.context.read_file(at, path, true).map(|file| file.bytes).unwrap_or_default()
-        }
+        Dockerfile::Path(path) => project.context.read_dockerfile(at, path),
     };
     let text = String::from_utf8_lossy(&bytes);
     let mut stages: Vec<&str> = Vec::new();

@@ -140,9 +140,7 @@ fn check_build(scope: &ProjectScope<'_>, build: &BuildRequest) {
         Dockerfile::Inline(text) => text.clone().into_bytes(),
         // The stored variables hide that file from this check, but not from the builder.
         Dockerfile::Path(path) if path.ends_with("/.env") => return refuse(".env as its Dockerfile"),
-        Dockerfile::Path(path) => {
-            context.read_file(&build.origin, path, true).map(|file| file.bytes).unwrap_or_default()
-        }
+        Dockerfile::Path(path) => context.read_dockerfile(&build.origin, path),
     };
     if let Some((line, what)) = dockerfile::find_breach(scope, &String::from_utf8_lossy(&bytes)) {
         refuse(&format!("{what} (line {line} of its Dockerfile)"));

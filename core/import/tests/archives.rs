@@ -98,6 +98,14 @@ fn a_missing_variable_names_the_command_that_stores_it() {
 }
 
 #[test]
+fn a_missing_dockerfile_is_not_taken_for_a_secret() {
+    let text = "services: {a: {build: {dockerfile: Dockerfile.web}}}";
+    let said = import_archive(text, default_options()).unwrap_err();
+    assert_has(&said, &["./Dockerfile.web is not in the archive", "commit it"]);
+    assert!(!said.contains("secret"), "{said}");
+}
+
+#[test]
 fn services_share_a_build_and_a_file_with_an_image_builds_only_on_request() {
     let text = "services:\n  a: {image: app, build: {args: [A=1]}}\n  b: {image: app, build: {args: {A: 1}}}\n  c: {image: 'app:latest'}";
     let built = import_archive(text, default_options()).unwrap();
