@@ -287,6 +287,22 @@ fn join_names_the_ports_that_a_firewall_closes_and_finishes_once_they_are_open()
 }
 
 #[test]
+#[ignore = "long: tests/long.sh firewall"]
+fn join_names_the_firewall_of_a_node_that_does_not_answer_and_the_token_stays_good() {
+    let hosts = Hosts::new(2);
+    hosts.execute(1, "nft table ip wall { chain incoming { type filter hook input priority 0 ; iif eth0 ct state new drop ; } ; }");
+    let first = hosts.json(1, &["init", "--name", "n1"]).unwrap();
+    let join = ["join", first["token"].as_str().unwrap(), "--name", "n2"];
+    let said = hosts.json(2, &join).unwrap_err();
+    assert!(
+        said.contains("10.99.0.1:7000 did not answer (timed out)") && said.contains("firewall"),
+        "{said}"
+    );
+    hosts.execute(1, "nft delete table ip wall");
+    hosts.json(2, &join).unwrap();
+}
+
+#[test]
 fn one_host_is_healthy_and_the_second_learns_what_it_lacks_and_gets_the_copy() {
     let hosts = Hosts::new(2);
     let first = hosts.json(1, &["init", "--name", "n1"]).unwrap();

@@ -179,7 +179,7 @@ fn one_host_is_disturbed_neither_by_commands_that_change_nothing_nor_by_an_inter
     let mut join = join.stderr(Stdio::null()).spawn().unwrap();
     await_some("the name is refused", || {
         let said = std::fs::read_to_string(cluster.data(1).join("stderr.log")).unwrap_or_default();
-        if said.contains("another name") { Ok(()) } else { Err(said) }
+        if said.contains("join --name NAME") { Ok(()) } else { Err(said) }
     });
     let waiting = cluster.node_pid(1).unwrap();
     send(join.id(), Signal::INT);

@@ -310,11 +310,15 @@ pub(super) async fn join_cluster(
                 Err((false, why)) => last = reword_rejection(&why),
             }
         }
+        let has_namesake = quorate_formats::sentences::is_about_namesake(&last);
+        if has_namesake {
+            last.push_str("; `quorate join --name NAME` sets the name");
+        }
         if Instant::now() >= deadline {
             bail!("{} could not join within {} s: {last}", identity.node, JOIN_TIMEOUT.as_secs());
         }
         // The cluster takes an earlier member for a namesake, and its advice to rename the node does not apply.
-        if quorate_formats::sentences::is_about_namesake(&last) && is_node_dir(data.root()) {
+        if has_namesake && is_node_dir(data.root()) {
             last = format!(
                 "the cluster first has to declare the old {} lost, which takes a lease",
                 identity.node
@@ -352,15 +356,31 @@ async fn request_enrollment(
     Ok((admission, secret))
 }
 
+fn explain_silence(address: &str, error: &(dyn std::error::Error + 'static)) -> String {
+    // The outer errors say only "transport error".
+    let root = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
+    let is_timeout = root.is::<Elapsed>()
+        || root.downcast_ref::<std::io::Error>().is_some_and(|io| io.kind() == std::io::ErrorKind::TimedOut);
+    let why = if is_timeout { "timed out".to_owned() } else { root.to_string() };
+    format!(
+        "{address} did not answer ({why}); check that a node runs there, and that its host's firewall and the \
+         provider's admit this host"
+    )
+}
+
 fn read_answer<T: DeserializeOwned>(
     address: &str,
     answer: Result<CallResult<Packet>, Elapsed>,
 ) -> Result<T, (bool, String)> {
     let answer = match answer {
-        Err(_) => return Err((false, format!("{address} did not answer in time"))),
+        Err(elapsed) => return Err((false, explain_silence(address, &elapsed))),
         Ok(Err(status)) => {
-            let error = classify_failure(address, &status);
-            return Err((matches!(error, CallError::Denied { .. }), error.to_string()));
+            return Err(match (classify_failure(address, &status), std::error::Error::source(&status)) {
+                (error @ CallError::Denied { .. }, _) => (true, error.to_string()),
+                // Only a status that was made on this side has a source.
+                (_, Some(cause)) => (false, explain_silence(address, cause)),
+                (error, None) => (false, error.to_string()),
+            });
         }
         Ok(Ok(answer)) => answer,
     };
