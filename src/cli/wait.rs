@@ -379,7 +379,16 @@ fn leave_progress(view: &ClusterView, name: &str) -> ServiceProgress {
     let drain =
         drains.find(|operation| operation.target == name && operation.kind == OperationKindView::Drain);
     match drain.map(|drain| (drain, drain.result.as_deref())) {
-        Some((drain, Some(result))) if drain.outcome() != Some(OperationOutcome::Done) => {
+        _ if !node.leaving => ServiceProgress::Failed {
+            because: format!("{name} is no longer leaving"),
+            remedy: format!(
+                "`quorate events` shows who has changed that, and `quorate leave {name}` begins again"
+            ),
+        },
+        // A cancelled drain is one from before, or is begun again.
+        Some((drain, Some(result)))
+            if !matches!(drain.outcome(), Some(OperationOutcome::Done | OperationOutcome::Cancelled)) =>
+        {
             ServiceProgress::Failed {
                 because: format!("{name} has not left: its drain, operation {}, ended: {result}", drain.id),
                 remedy: format!(
@@ -388,11 +397,13 @@ fn leave_progress(view: &ClusterView, name: &str) -> ServiceProgress {
                 ),
             }
         }
-        Some((drain, None)) => ServiceProgress::Doing(format!(
-            "instances left on {name}: {}{}",
-            node.instances,
-            describe_waits(drain)
-        )),
+        Some((drain, None)) => {
+            let mut text = format!("instances left on {name}: {}{}", node.instances, describe_waits(drain));
+            if node.state == NodeState::Alive && drain.blocked.iter().any(|it| it.main_refusal.is_some()) {
+                text += &format!("; let another host join, or keep this one: quorate uncordon {name}");
+            }
+            ServiceProgress::Doing(text)
+        }
         // The instances of a lost node cannot be moved without proof that they have stopped.
         _ if node.state == NodeState::Lost && node.instances > 0 => ServiceProgress::Doing(format!(
             "instances left on {name}: {}; it is lost, so they wait for its return or for proof: {}if you know that it \

@@ -165,6 +165,26 @@ fn a_voter_is_found_again_at_another_address_and_one_that_left_joins_anew() {
 }
 
 #[test]
+fn a_node_whose_instance_fits_nowhere_else_says_how_to_keep_it_and_stays() {
+    let cluster = Cluster::formed(3);
+    cluster
+        .deploy(0, "name: pinned\nplacement: {constraints: [node == n3]}\nspec: {command: [sleep, '600']}\n");
+    let pid = cluster.running(0, "pinned", 1)[0]["pid"].clone();
+    await_some("the wait names the way back", || {
+        let said = cluster.json(0, &["leave", "n3", "--wait", "--timeout", "1s"]).unwrap_err();
+        if said.contains("keep this one: quorate uncordon n3") { Ok(()) } else { Err(said) }
+    });
+    cluster.done(0, &["uncordon", "n3"]);
+    assert_eq!(cluster.running(0, "pinned", 1)[0]["pid"], pid);
+    assert_eq!(cluster.node(0, 2).unwrap()["voter"], true);
+
+    // The cancelled drain does not count against the next departure.
+    cluster.done(0, &["stop", "pinned", "--wait"]);
+    cluster.done(0, &["leave", "n3", "--wait"]);
+    assert_eq!(cluster_nodes(&cluster).unwrap().len(), 2);
+}
+
+#[test]
 fn a_node_that_was_removed_while_it_moved_is_not_admitted_by_telling_its_new_address() {
     let mut cluster = Cluster::formed(3);
     cluster.kill(2);

@@ -117,6 +117,22 @@ fn a_cordon_stays_while_its_node_is_drained_or_leaves() {
 }
 
 #[test]
+fn uncordon_calls_a_departure_off_only_while_the_node_is_certain_to_be_a_member() {
+    let uncordon = |name| Command::Uncordon { node: node(name) };
+    let (mut c, _) = Cluster::with_claim();
+    c.ok(Command::Leave { node: node("n1") });
+    let drain = c.began(Command::Drain { node: node("n1"), max_in_flight: 1 });
+    assert!(c.refused(uncordon("n1")).contains("is leaving"), "an earlier release would not follow");
+    c.state.level = FeatureLevel::V0_14;
+    c.ok(uncordon("n1"));
+    let record = c.state.nodes.get(&node("n1")).unwrap();
+    assert!(!record.leaving && !record.cordoned && c.operation(drain).ended.is_some());
+
+    c.ok(Command::Leave { node: node("n2") });
+    assert!(c.refused(uncordon("n2")).contains("is leaving"));
+}
+
+#[test]
 fn the_last_living_node_does_not_leave_and_only_the_lost_or_leaving_are_removed() {
     let mut c = Cluster::of(&["n1", "n2", "n3"]);
     c.lose("n3");

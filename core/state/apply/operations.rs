@@ -4,6 +4,7 @@ use quorate_formats::events::{describe_result, describe_work};
 use quorate_model::event_kinds::{OperationOutcome, OperationWork};
 use quorate_model::fencing::FenceAction;
 use quorate_model::ids::{NodeId, OperationId, SlotId};
+use quorate_model::level::FeatureLevel;
 
 use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_text};
 use crate::event::Event;
@@ -183,8 +184,11 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn uncordon_node(&mut self, node: &NodeId) -> CommandResult {
+        let is_leaving_alive = self.state.nodes.get(node).is_some_and(|it| it.leaving && !it.is_lost());
+        let may_stay = self.state.find_failed_leave(node).is_some()
+            || (is_leaving_alive && self.state.level >= FeatureLevel::V0_14);
         // A node with claims is still a member of Raft, so nothing else has to be undone.
-        if self.state.find_failed_leave(node).is_some() && self.state.claims_on_node(node).next().is_some() {
+        if may_stay && self.state.claims_on_node(node).next().is_some() {
             self.change_node(node, |record| record.leaving = false);
         }
         let record = self.require_node(node)?;

@@ -527,7 +527,7 @@ fn find_rollout_wait(narrator: &Narrator<'_>, service: &ServiceView) -> Option<(
     })
 }
 
-/// The cordon of a node that is leaving cannot be ended.
+/// Whether a node that is leaving can still be uncordoned depends on how far it has got, which `why` knows.
 fn advise_on_leaving(narrator: &Narrator<'_>, node: &NodeId) -> FittedText {
     narrator.advise(
         &Remedy::Why(RemedySubject::Node(node.clone())),
