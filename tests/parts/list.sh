@@ -12,7 +12,7 @@ declare -A TESTS_OF=(
   [root]='^(cluster::accounts::|cluster::database_orders::|cluster::data_backups::(owned_database|project_database|restores_with_database)::|cluster::full_disk::|cluster::operators::|cluster::(data_backups::(own_folders|restores)|disk_images|gossip|plugins|room|state_disks)::root_|cluster::logs::a_worker_under|cluster::configs::a_link_of_a_service|cluster::state_folders::a_migration_(takes_along|with_something)|folders::|lifecycle::(whoever_it_runs_as|without_root)|transfer_tests::only_what_an_account|s3_fault_tests::pruning::root_)'
   # Without control groups a node is never armed, so the tests that wait for a guarded deadline need them too.
   [cgroups]='^(limits::|twin::|watchdog::a_node_whose|contract::\w+::(one_that_takes_too_much_memory|timed_a_quarter|its_use_is_seen)|cluster::(holders::|standby_disks::|primaries::|agents::agents_keep|artifacts::a_start_that_outlasts|relations::a_stack_keeps_its_order|standbys::(a_node_that_is_killed|an_instance_fails_over|a_snapshot_that_is_too_old)|state_disks::data_stay)|cockpit::states::)'
-  [trees]='^(drawn_copy_tests|fidelity_tests|tracking::tests)::'
+  [trees]='^((drawn_copy_tests|fidelity_tests|tracking::tests)::|kept_index_tests::consecutive_copies|move_tests::(a_file_that_is_moved_and_written|drawn_moves)|standby_crash_tests::an_update_that_ends)'
   [loop]='^(power|cluster::standby_disks|cluster::data_backups::in_place|hosts::state_disk|partition::primaries::faults)::'
   [landlock]='^(cluster::data_backups::in_place|s3_fault_tests::barrier)::'
   [netns]='^(partition::|hosts::|cluster::hosts::|cluster::dns::the_c_library)'
